@@ -48,7 +48,7 @@ class _Pipe(asyncio.Protocol):
 
 
 class _Accepted(asyncio.Protocol):
-    def __init__(self, queue: "asyncio.Queue[_Accepted]") -> None:
+    def __init__(self, queue: asyncio.Queue[_Accepted]) -> None:
         self._queue = queue
         self.early = b""
 

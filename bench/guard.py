@@ -6,11 +6,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from .errors import Disturbed
-
-T = TypeVar("T")
 
 ATTEMPTS = 3
 PAUSE_S = 2.0  # before another attempt
@@ -72,7 +70,7 @@ class Guard:
     spare_s: float = SPARE_S
     shares: list[float] = field(default_factory=list)  # what others took in each accepted round
 
-    def round(self, measure: Callable[[], T], objection: Callable[[T], str] = lambda _: "") -> T:
+    def round[T](self, measure: Callable[[], T], objection: Callable[[T], str] = lambda _: "") -> T:
         """`objection` says why a result must not count, or returns "". Raises Disturbed."""
         attempt = 1
         while True:

@@ -52,7 +52,7 @@ class Side:
     proxies: tuple[Child, ...]  # those whose CPU time counts
 
     @classmethod
-    def of(cls, name: str, pair: Pair) -> "Side":
+    def of(cls, name: str, pair: Pair) -> Side:
         return cls(name, pair.port, (pair.first, pair.second))
 
 

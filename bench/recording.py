@@ -37,7 +37,7 @@ def _git(*arguments: str) -> str:
     command = ["git", "-C", str(CHECKOUT), *arguments, "--", *_PRODUCT]
     try:
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         raise BenchError(f"git cannot name the commit of {CHECKOUT}: measure in a clone") from None
 
 
@@ -48,7 +48,7 @@ def kept(root: Path, now: Json) -> dict[str, Json]:
         return dict(earlier["parts"]) if earlier["about"] == now else {}
     except FileNotFoundError:
         return {}
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise BenchError(f"{root / LATEST} holds no results: delete it, and measure again") from None
 
 

@@ -17,7 +17,7 @@ class Http(asyncio.Protocol):
         self._transport: asyncio.Transport
 
     @classmethod
-    async def connect(cls, address: str, token: str, source: str = "127.0.0.1") -> "Http":
+    async def connect(cls, address: str, token: str, source: str = "127.0.0.1") -> Http:
         host, _, port = address.rpartition(":")
         loop = asyncio.get_running_loop()
         _, made = await loop.create_connection(lambda: cls(token), host, int(port), local_addr=(source, 0))

@@ -86,7 +86,7 @@ class WeftTarget:
         )
 
     @classmethod
-    async def connect(cls, told: dict[str, Any]) -> "WeftTarget":
+    async def connect(cls, told: dict[str, Any]) -> WeftTarget:
         tls = PeerTls(*_read(told["tls"]))
         contexts = PeerContexts(lambda: tls, _DATACENTER)
         deadline = time.monotonic() + 30
@@ -174,7 +174,7 @@ class EtcdTarget:
         )
 
     @classmethod
-    async def connect(cls, told: dict[str, Any]) -> "EtcdTarget":
+    async def connect(cls, told: dict[str, Any]) -> EtcdTarget:
         deadline = time.monotonic() + 30
         while time.monotonic() < deadline:
             for address in told["servers"]:

@@ -181,14 +181,14 @@ class Scale:
             raise RuntimeError("the restored state is not the one that was written")
         return {"restore_s": round(took, 3), "restore_cpu_s": round(cpu_s, 3)}
 
-    async def wake_ups(self, registrations: int, woken: "Woken") -> dict[str, Any]:
+    async def wake_ups(self, registrations: int, woken: Woken) -> dict[str, Any]:
         """Instances of single services change, one after the other."""
         async with self.stalls.watch("wake_ups"):
             for number in range(registrations):
                 await woken.after(self.change, self._watched(number))
         return woken.figures("wake_up") | {"woken_per_registration": woken.per_change()}
 
-    async def busy(self, seconds: float, woken: "Woken") -> dict[str, Any]:
+    async def busy(self, seconds: float, woken: Woken) -> dict[str, Any]:
         """Changes instances at a fixed rate while the server writes snapshots continuously."""
         tasks = Tasks()
         async with self.stalls.watch("busy"):
@@ -212,7 +212,7 @@ class Scale:
             self.log.on_log_written(SNAPSHOT_AFTER_BYTES)
             await asyncio.sleep(0.05)
 
-    async def all_at_once(self, woken: "Woken") -> dict[str, Any]:
+    async def all_at_once(self, woken: Woken) -> dict[str, Any]:
         """Restores a snapshot, which wakes every reader."""
         records = list(encode(self.log.view()))
         parts = [records[at : at + PART_RECORDS] for at in range(0, len(records), PART_RECORDS)]
@@ -229,7 +229,7 @@ class Scale:
         return {"restore_command_s": round(restored_s, 3), "all_readers_answered_s": round(took_s, 3)}
 
     @asynccontextmanager
-    async def readers(self, count: int) -> AsyncIterator["Woken"]:
+    async def readers(self, count: int) -> AsyncIterator[Woken]:
         """Runs `count` clients of health/service, each waiting for its own service to change."""
         self.watched = min(count, self.services)
         tasks = Tasks()
@@ -242,7 +242,7 @@ class Scale:
         finally:
             await tasks.close()
 
-    async def _read(self, service: int, woken: "Woken") -> None:
+    async def _read(self, service: int, woken: Woken) -> None:
         """A client of health/service that asks again whenever it is answered, as the API's blocking read."""
         look = _health(f"service-{service:05d}")
         index = 0

@@ -97,7 +97,7 @@ def _run_all(options: argparse.Namespace, directory: Path) -> None:
 def _measure(
     name: str,
     port: int,
-    engines: list["subprocess.Popen[str]"],
+    engines: list[subprocess.Popen[str]],
     clients: int,
     streams: int,
     count: int,
@@ -133,17 +133,17 @@ def _h2load(port: int, clients: int, streams: int, count: int, directory: Path) 
     return done.stdout, sorted(int(line.split("\t")[2]) for line in log.read_text().splitlines())
 
 
-def _spawn(*arguments: str) -> "subprocess.Popen[str]":
+def _spawn(*arguments: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
         [sys.executable, *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     )
 
 
-def _engine(role: dict[str, object], flags: list[str]) -> "subprocess.Popen[str]":
+def _engine(role: dict[str, object], flags: list[str]) -> subprocess.Popen[str]:
     return _spawn("-m", "bench.switch", "--engine", json.dumps(role), *flags)
 
 
-def _line(process: "subprocess.Popen[str]") -> str:
+def _line(process: subprocess.Popen[str]) -> str:
     assert process.stdout is not None
     return process.stdout.readline()
 

@@ -24,7 +24,7 @@ def read_certificates(data: bytes, label: str) -> list[x509.Certificate]:
     for _, der in pem.certificate_blocks(data, label):
         try:
             found.append(x509.load_der_x509_certificate(_first_element(der)))
-        except (ValueError, x509.InvalidVersion):
+        except ValueError, x509.InvalidVersion:
             raise ChainRefused(f"{label}: certificate {len(found) + 1} is damaged; copy it again") from None
     return found
 

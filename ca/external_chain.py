@@ -7,7 +7,6 @@ mesh's leaves? They are as lenient as OpenSSL, because companies' roots often la
 
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -24,7 +23,6 @@ from .errors import ChainRefused
 from .name_constraints import describe_name, names_of, normal_name, violation
 
 Chain = Sequence[x509.Certificate]
-E = TypeVar("E", bound=x509.ExtensionType)
 
 CHAIN_CERTIFICATES_MAX = 8  # with the root; companies have two to four tiers
 OFFERED_MAX = 64  # bounds the signatures that are verified while the chain is built
@@ -151,7 +149,7 @@ def _check_readable(certificate: x509.Certificate, number: int) -> None:
 def _has_key(certificate: x509.Certificate, key: ec.EllipticCurvePublicKey) -> bool:
     try:
         return certificate.public_key() == key
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         return False
 
 
@@ -192,7 +190,7 @@ def _find_issuer(certificate: x509.Certificate, others: Chain) -> x509.Certifica
                 f"{_label(certificate)} has a weak or unknown signature algorithm; "
                 "have it signed with SHA-256 or stronger"
             ) from None
-        except (InvalidSignature, ValueError, TypeError):
+        except InvalidSignature, ValueError, TypeError:
             continue
         return issuer
     raise ChainRefused(
@@ -323,7 +321,7 @@ def _check_names(certificate: x509.Certificate, below: Chain, trust_domain: str)
                 )
 
 
-def _extension(certificate: x509.Certificate, kind: type[E]) -> E | None:
+def _extension[E: x509.ExtensionType](certificate: x509.Certificate, kind: type[E]) -> E | None:
     return next(
         (extension.value for extension in certificate.extensions if isinstance(extension.value, kind)), None
     )

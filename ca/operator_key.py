@@ -102,7 +102,7 @@ def _parse_json(text: str, where: str) -> Keyring:
             for wrapped in body.get(RETIRED_FIELD, ())
         )
         return Keyring(keys, [OperatorKey(secret) for secret in retired])
-    except (ValueError, KeyError, TypeError, AttributeError, InvalidUnwrap):
+    except ValueError, KeyError, TypeError, AttributeError, InvalidUnwrap:
         raise KeyUnusable(f"operator key {where}: is damaged; copy the file again") from None
 
 

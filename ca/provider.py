@@ -56,7 +56,7 @@ class FileKey:
             key = serialization.load_pem_private_key(pem.private_key(data, label), password=None)
         except ConfigError as error:
             raise KeyUnusable(f"{error}, or restore it from backup") from error
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             # Hide the original exception, because its message may quote the key file.
             raise KeyUnusable(
                 f"CA key file {self._path}: not a private key; restore it from backup"

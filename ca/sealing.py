@@ -98,7 +98,7 @@ class Keyring:
                 sealed.nonce, sealed.ciphertext, _associated_data(cluster_id, sealed.key_id)
             )
             key = serialization.load_der_private_key(plain, password=None)
-        except (InvalidTag, ValueError, TypeError):
+        except InvalidTag, ValueError, TypeError:
             # Hide the original exception, because its message may quote the key.
             raise KeyUnusable(
                 f"the stored CA key {sealed.key_id} is damaged or from another cluster; restore from a backup"

@@ -17,7 +17,7 @@ class HttpClient:
         try:
             async with self._session.request(method, f"http://{self._address}{path}") as response:
                 return response.status == 200
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             return False
 
     async def aclose(self) -> None:

@@ -20,9 +20,7 @@ def main() -> None:
     plain = wheels.build(DIST, is_plain=True)
     compiled = wheels.build(DIST)
     if compiled == plain:
-        sys.exit(
-            "the compiled wheel and the package need a compiler: install build-essential"
-        )
+        sys.exit("the compiled wheel and the package need a compiler: install build-essential")
     if deb.lack():
         sys.exit(deb.lack())
     for processor in PROCESSORS:

@@ -84,7 +84,7 @@ def run(config: SidecarConfig, supervisor_pid: int = 0) -> None:
         )
 
 
-async def serve(make_sidecar: Callable[[], "Sidecar"], supervisor_pid: int = 0) -> None:
+async def serve(make_sidecar: Callable[[], Sidecar], supervisor_pid: int = 0) -> None:
     """Runs a sidecar, and starts a new one each time that its credential is suspended.
 
     Under a supervisor, CredentialSuspended is raised instead, and the supervisor gets a new credential.
@@ -118,7 +118,7 @@ def make_worker_pool(
     return WorkerPool(config.workers, style, snapshot, tls, telemetry, sockets)
 
 
-def _application_metrics(endpoint: MetricsEndpoint) -> "ApplicationMetrics":
+def _application_metrics(endpoint: MetricsEndpoint) -> ApplicationMetrics:
     from .admin.application_metrics import ApplicationMetrics  # few sidecars need it
 
     return ApplicationMetrics(endpoint)
@@ -172,7 +172,7 @@ class Sidecar:
         self._is_supervised = False
         self._is_orphan = False
 
-    def with_servers_of(self, previous: "Sidecar") -> Self:
+    def with_servers_of(self, previous: Sidecar) -> Self:
         """Takes the servers that this process's last sidecar has learned, unless the credential is new."""
         if previous._credential.secret == self._credential.secret:
             self._session.begin_with(previous._session.learned)
@@ -229,7 +229,7 @@ class Sidecar:
         asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, self._serving.turn_callers_away)
         asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, self._hot_restart)
 
-    def _worker_pool(self) -> "WorkerPool | None":
+    def _worker_pool(self) -> WorkerPool | None:
         if self._config.workers == 1:
             return None
         from .workers.supervisor import WorkerPool

@@ -36,10 +36,10 @@ class SpanMaker:
         self._resource = Resource({"service.name": service, "service.instance.id": instance_key})
         self._scope = InstrumentationScope("weft.sidecar", __version__)
 
-    def spans(self, ended: Iterable[EndedCall]) -> list["ReadableSpan"]:
+    def spans(self, ended: Iterable[EndedCall]) -> list[ReadableSpan]:
         return [self._span(call) for call in ended]
 
-    def _span(self, ended: EndedCall) -> "ReadableSpan":
+    def _span(self, ended: EndedCall) -> ReadableSpan:
         from opentelemetry.sdk.trace import ReadableSpan
         from opentelemetry.trace import SpanKind, Status, StatusCode
 

@@ -132,7 +132,7 @@ class LazyGroup(click.Group):
             raise InvariantBroken(f"{module_of(cmd_name)} exports no click command")
         return command
 
-    def shell_complete(self, ctx: click.Context, incomplete: str) -> "list[CompletionItem]":
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         from click.shell_completion import CompletionItem
 
         named = [
@@ -183,7 +183,7 @@ def run(arguments: Sequence[str]) -> int:
         return _print_error(f"{error.format_message()} (see: {where} --help)", error.exit_code, error)
     except click.ClickException as error:
         return _print_error(error.format_message(), error.exit_code, error)
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         return _print_error("interrupted", 130)
     except InvariantBroken:
         raise  # a bug report needs the traceback

@@ -5,13 +5,12 @@ import socket
 import ssl
 import struct
 from collections import Counter
-from typing import Self, TypeVar, cast
+from typing import Self, cast
 
 from google.protobuf.message import Message
 
 from .. import frames
 
-M = TypeVar("M", bound=Message)
 _WINDOW = 1 << 30
 _FRAME_BYTES = 16_384
 _FIRST_WINDOW = 65_535
@@ -62,7 +61,7 @@ class Channel(asyncio.Protocol):
         if data:
             self.unsent[stream] = data
 
-    async def read(self, stream: int, kind: type[M]) -> M:
+    async def read[M: Message](self, stream: int, kind: type[M]) -> M:
         """Raises ConnectionError at the end of the call."""
         if self._transport.is_closing() or (message := await self._calls[stream][1].get()) is None:
             raise ConnectionError

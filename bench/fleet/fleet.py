@@ -10,7 +10,7 @@ import random
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from registry.catalog.tables.authority import CSR_PER_S_DEFAULT
 from weft.kernel.aio import Tasks
@@ -23,7 +23,6 @@ from .agent import Agent
 from .servers import FleetServers
 from .sidecar import Content, Service, Sidecar
 
-T = TypeVar("T")
 Json = dict[str, Any]
 POPULAR = "popular"
 PATIENCE_S = 300.0
@@ -32,7 +31,7 @@ RENEW_S = 5.0
 LOCKS = 20
 
 
-async def each(items: Iterable[T], work: Callable[[T], Awaitable[object]], at_once: int = 32) -> None:
+async def each[T](items: Iterable[T], work: Callable[[T], Awaitable[object]], at_once: int = 32) -> None:
     waiting = iter(items)
 
     async def lane() -> None:
@@ -42,7 +41,7 @@ async def each(items: Iterable[T], work: Callable[[T], Awaitable[object]], at_on
     await asyncio.gather(*(lane() for _ in range(at_once)))
 
 
-async def until(
+async def until[T](
     items: Sequence[T], holds: Callable[[T], object], cause: Awaitable[object] | None = None
 ) -> float:
     """The seconds from the start of `cause` until `holds` has been true of each item. Raises LoadFailed."""

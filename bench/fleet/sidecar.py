@@ -73,7 +73,7 @@ class Sidecar:
     def has(self, name: str, member: object) -> bool:
         return name in self.versions and member in self._lists[self.versions[name]].members
 
-    def uses(self, other: "Sidecar") -> bool:
+    def uses(self, other: Sidecar) -> bool:
         return self.has(f"endpoints/{other.service.name}.default.default.dc1", other.id)
 
     async def set_health(self, status: str) -> None:

@@ -82,7 +82,7 @@ def main() -> int:
         processes = Processes(Path(name))
         try:
             verified = asyncio.run(run(once, narrator, processes, Path(name)))
-        except (KeyboardInterrupt, asyncio.CancelledError):
+        except KeyboardInterrupt, asyncio.CancelledError:
             return INTERRUPTED
         finally:
             unclean = processes.stop()

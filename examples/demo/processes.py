@@ -23,7 +23,7 @@ LOG_TAIL_BYTES = 4096
 _SPAWNER = ThreadPoolExecutor(max_workers=1, thread_name_prefix="spawner")
 
 
-def _spawn(command: Sequence[str], log: Path) -> "subprocess.Popen[bytes]":
+def _spawn(command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
     with log.open("ab") as output:
         return subprocess.Popen(
             [sys.executable, "-IS", str(TETHER), str(os.getpid()), *command],
@@ -40,7 +40,7 @@ class Child:
     """One running process. Its output goes to `log`."""
 
     def __init__(
-        self, name: str, command: Sequence[str], log: Path, process: "subprocess.Popen[bytes]"
+        self, name: str, command: Sequence[str], log: Path, process: subprocess.Popen[bytes]
     ) -> None:
         self.name = name
         self.command = list(command)
@@ -92,7 +92,7 @@ class Processes:
         self._children.append(child)
         return child
 
-    def _spawn(self, command: Sequence[str], log: Path) -> "subprocess.Popen[bytes]":
+    def _spawn(self, command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
         return _SPAWNER.submit(_spawn, command, log).result()
 
     def start_python(self, name: str, module: str, *arguments: str) -> Child:

@@ -33,7 +33,7 @@ class Outcome:
 
 
 class Traffic:
-    def __init__(self, web: "shop_pb2_grpc.WebAsyncStub", search_address: str, tasks: Tasks) -> None:
+    def __init__(self, web: shop_pb2_grpc.WebAsyncStub, search_address: str, tasks: Tasks) -> None:
         self._web = web
         self._search_address = search_address
         self._tasks = tasks

@@ -13,7 +13,7 @@ ORDERS_TIMEOUT_S = 5.0
 
 
 class Web(shop_pb2_grpc.WebServicer):
-    def __init__(self, orders: "shop_pb2_grpc.OrdersAsyncStub", search: HttpClient) -> None:
+    def __init__(self, orders: shop_pb2_grpc.OrdersAsyncStub, search: HttpClient) -> None:
         self._orders = orders
         self._search = search
 

@@ -132,7 +132,7 @@ class Authorizer:
         deciding = self._intentions.find(destination)
         return self._default if deciding is None else deciding.allows(access)
 
-    def intersection(self, other: "Authorizer") -> Rules:
+    def intersection(self, other: Authorizer) -> Rules:
         """Returns rules that allow what the rules of both allow, and deny all else."""
         labelled = []
         for resource in LABELLED:

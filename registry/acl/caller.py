@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from weft.kernel.codes import Code
 from weft.kernel.errors import UsageError
@@ -13,7 +12,6 @@ from .access import PLAIN, Access
 from .authorizer import ALLOW_ALL, Authorizer
 from .runs import Runs
 
-T = TypeVar("T")
 _IMPLICIT = " The anonymous token is used implicitly when a request does not specify a token."
 
 NAME_CHARS_MAX = 128  # fits every service; a header must stay small
@@ -84,7 +82,7 @@ class ReadFilter:
         self._may = caller.may
         self.has_filtered = False
 
-    def filter(self, rows: Iterable[T], readable: Callable[[Authorizer, T], bool]) -> list[T]:
+    def filter[T](self, rows: Iterable[T], readable: Callable[[Authorizer, T], bool]) -> list[T]:
         visible = []
         for row in rows:
             if readable(self._may, row):

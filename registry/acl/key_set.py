@@ -50,7 +50,7 @@ def read_pem(text: str, where: str) -> PublicKey:
     """
     try:
         key = load_pem_public_key(text.encode())
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise InvalidCommand(f"{where}: must be a public key in PEM") from None
     if is_weak(key):
         raise InvalidCommand(f"{where}: RSA keys must have {RSA_BITS_MIN} bits or more")
@@ -118,7 +118,7 @@ def read_key_set(body: bytes) -> tuple[PublicKey, ...]:
 def parse_json_object(body: bytes) -> Mapping[str, Any]:
     try:
         document = orjson.loads(body_as_utf8(body))
-    except (orjson.JSONDecodeError, ConfigError):
+    except orjson.JSONDecodeError, ConfigError:
         document = None
     if not isinstance(document, dict):
         raise InvalidKeyResponse("the response is not a JSON object")

@@ -84,7 +84,7 @@ class SecretBox:
             )
         try:
             return AESGCM(key).decrypt(sealed.nonce, sealed.ciphertext, accessor_id.encode()).decode()
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise KeyUnusable(f"token {accessor_id} is damaged, or from another cluster") from None
 
 

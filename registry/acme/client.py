@@ -135,7 +135,7 @@ class _Network(client.ClientNetwork):
             try:
                 order = _ReplacementOrder(identifiers=obj.identifiers, replaces=self.replaces)
                 return self._post_with_nonce_retry(url, order, *args, **kwargs)
-            except (errors.ConflictError, messages.Error):
+            except errors.ConflictError, messages.Error:
                 # It is alreadyReplaced, or the authority does not know it, or not under this account.
                 if self.status == HTTPStatus.TOO_MANY_REQUESTS or self.retry_after_s > 0:
                     raise

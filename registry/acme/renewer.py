@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import structlog
 
@@ -41,7 +41,6 @@ from . import schedule
 if TYPE_CHECKING:
     from .client import OrderResult
 
-T = TypeVar("T")
 
 POLL_INTERVAL_S = 1.0
 PROPAGATION_S = 2.0  # time for a new entry to reach the gateways, and for their load balancer to find them
@@ -171,7 +170,7 @@ class Renewer:
         return await self._record_result(entry, hosts, row.tried_ms, outcome)
 
     async def _record_result(
-        self, entry: AcmeCertificate, hosts: list[str], tried_ms: int, outcome: "OrderResult"
+        self, entry: AcmeCertificate, hosts: list[str], tried_ms: int, outcome: OrderResult
     ) -> None:
         state = self._writer.view()
         now_ms = self._writer.now_ms()
@@ -198,9 +197,7 @@ async def _load_client() -> None:
     await asyncio.to_thread(import_module, ".client", __package__)  # too slow for the loop
 
 
-async def _place_order(
-    entry: AcmeCertificate, hosts: list[str], account: str, replaced: str
-) -> "OrderResult":
+async def _place_order(entry: AcmeCertificate, hosts: list[str], account: str, replaced: str) -> OrderResult:
     from . import client
 
     await asyncio.sleep(PROPAGATION_S)
@@ -220,7 +217,7 @@ async def _fetch_renewal_info(entry: AcmeCertificate, chain: str) -> schedule.Re
     return advice or schedule.RenewalInfo(error=f"{entry.directory} does not answer", is_temporary=True)
 
 
-async def _run_in_thread(work: Callable[[threading.Event], T], limit_s: float) -> T | None:
+async def _run_in_thread[T](work: Callable[[threading.Event], T], limit_s: float) -> T | None:
     """Runs `work` in a new thread, and returns its result, or None after `limit_s` seconds.
 
     The event passed to `work` is set when the caller stops waiting. The thread is a daemon, so that an

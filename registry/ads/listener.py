@@ -38,7 +38,7 @@ PORT_FILE = "xds-port"
 
 def _stream_handlers(
     service: str, methods: Mapping[str, Callable[..., Any]]
-) -> "grpc.GenericRpcHandler[Any, Any]":
+) -> grpc.GenericRpcHandler[Any, Any]:
     handlers = {name: grpc.stream_stream_rpc_method_handler(method) for name, method in methods.items()}
     return grpc.method_handlers_generic_handler(service, handlers)
 
@@ -100,21 +100,21 @@ class XdsListener:
                 return port
         return DEFAULT_PORT
 
-    def _load_service(self) -> "Service":
+    def _load_service(self) -> Service:
         if self._service is None:
             from .service import Service
 
             self._service = Service(self._parts, self._data_dir, self._servers)
         return self._service
 
-    async def _discover(self, _requests: object, context: "Context", *, is_delta: bool) -> None:
+    async def _discover(self, _requests: object, context: Context, *, is_delta: bool) -> None:
         self.clients += 1
         try:
             await self._load_service().discover(context, is_delta=is_delta)
         finally:
             self.clients -= 1
 
-    async def _load_stats(self, _requests: object, context: "Context") -> None:
+    async def _load_stats(self, _requests: object, context: Context) -> None:
         await self._load_service().load_stats(context)
 
 

@@ -172,7 +172,7 @@ class Service:
         the budget of the least busy service that the token may write."""
         try:
             caller = await self._authenticate(token)
-        except (PermissionDenied, TokenUnknown):
+        except PermissionDenied, TokenUnknown:
             return self._unauthorized
         names = {
             row.connects_to

@@ -49,7 +49,7 @@ class ServerChannel:
             raise self.translate_error(error) from None
         return answer
 
-    def open_lease(self) -> "grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply]":
+    def open_lease(self) -> grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply]:
         """Opens the lease stream. It may raise AioRpcError, which the caller passes to `translate_error`."""
         call: grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply] = self._stub.Lease()
         return call

@@ -99,7 +99,7 @@ class MembershipFiles:
             x509.load_pem_x509_certificates(f"{stored.chain_pem}{stored.registry_ca_pem}".encode())
         except ConfigError as error:
             raise MembershipDamaged(str(error)) from None
-        except (ValueError, TypeError, AttributeError):
+        except ValueError, TypeError, AttributeError:
             # Hide the original exception, which may quote secrets from the file.
             raise MembershipDamaged(
                 f"{self._path}: is damaged; remove it, and join with a new token"

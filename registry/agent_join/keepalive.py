@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, TypeAlias
+from typing import Any
 
 import grpc
 import structlog
@@ -49,7 +49,7 @@ CONNECT_TIMEOUT_S_MAX = 12.0  # that timeout grows up to this
 # heartbeat and a log write.
 CHALLENGE_TIMEOUT_S = 8.0
 ADDRESSES_MAX = 32  # server addresses that the agent remembers, both current and former
-_LeaseCall: TypeAlias = "grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply]"
+type _LeaseCall = grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply]
 
 
 class KeepAlive:

@@ -25,7 +25,7 @@ class AliasPermissions:
                 caller = self._callers.get_cached(secret).caller
             except TokenUnknown:
                 continue
-            except (NoServers, PermissionDenied):
+            except NoServers, PermissionDenied:
                 return None
             if caller and caller.accessor_id in ("", check.registered_by):  # the id is "" if ACLs are off
                 return caller.may

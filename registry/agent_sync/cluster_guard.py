@@ -125,7 +125,7 @@ class CheckedConnector(aiohttp.TCPConnector):
             try:
                 if self._check_server:
                     await self._check_server(req.url)
-            except (WeftError, asyncio.CancelledError):
+            except WeftError, asyncio.CancelledError:
                 connection.close()
                 raise
             self._checked.add(protocol)

@@ -182,7 +182,7 @@ def _parse_reply(wire: bytes) -> Reply | None:
     """Parses a DNS response, or returns None. Parsing doubles a query's cost, so the usual path skips it."""
     try:
         message = dns.message.from_wire(wire, one_rr_per_rrset=True)
-    except (dns.exception.DNSException, ValueError, struct.error):
+    except dns.exception.DNSException, ValueError, struct.error:
         return None
     return replace(to_reply(message), is_ours=True)
 

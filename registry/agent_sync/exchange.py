@@ -65,7 +65,7 @@ class OpenResponse(Struct, frozen=True):
         if self.rest:
             self.rest.close()
 
-    async def buffer_body(self, bytes_max: int) -> "OpenResponse":
+    async def buffer_body(self, bytes_max: int) -> OpenResponse:
         """Returns the response with its body read into `head`. After more than `bytes_max` bytes, leaves the
         remainder in `rest`. Raises OutcomeUnknown."""
         if self.rest is None:

@@ -213,7 +213,7 @@ class Link:
             self.has_failed = True
             self.drain()
 
-    def _pop_exchange(self, number: int) -> "_Exchange | None":
+    def _pop_exchange(self, number: int) -> _Exchange | None:
         exchange = self._exchanges.pop(number, None)
         if self.is_draining and not self._exchanges:
             self._ended.set()

@@ -43,7 +43,7 @@ class LocalLog:
         self._closing = False
 
     @classmethod
-    def open(cls, store: Store, node: Node, stamp: Callable[[], Stamp]) -> "LocalLog":
+    def open(cls, store: Store, node: Node, stamp: Callable[[], Stamp]) -> LocalLog:
         """Loads the stored services and checks. They get the node's current name, which may have changed
         since the last start. Raises DataDirProblem, ConfigError, CommandRefused."""
         log = cls(store, node, stamp)

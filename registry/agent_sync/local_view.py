@@ -1,7 +1,6 @@
 """Renders this node's services and checks as API JSON, and builds the requests that register them."""
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 from weft.answers import Json
 from weft.answers import catalog as answers
@@ -13,9 +12,7 @@ from ..catalog.tables.nodes import Node
 from ..catalog.tables.services import SERVICES, Service
 from .plan import NodeState
 
-R = TypeVar("R", Service, Check)
-A = TypeVar("A")
-_Rendered = dict[str, tuple[R, A]]  # by id
+type _Rendered[R: (Service, Check), A] = dict[str, tuple[R, A]]  # by id
 _CATALOG_FIELDS = ("CreateIndex", "ModifyIndex", "ServiceTags", "ServiceName", "PeerName", "Code", "Facts")
 
 
@@ -36,7 +33,9 @@ class NodeView:
         )
 
 
-def _render_cached(rows: Iterable[R], render: Callable[[R], A], before: _Rendered[R, A]) -> _Rendered[R, A]:
+def _render_cached[R: (Service, Check), A](
+    rows: Iterable[R], render: Callable[[R], A], before: _Rendered[R, A]
+) -> _Rendered[R, A]:
     return {
         row.id: old if (old := before.get(row.id)) and old[0] is row else (row, render(row)) for row in rows
     }

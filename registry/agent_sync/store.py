@@ -88,7 +88,7 @@ def _read_registration(file: Path) -> Registration:
         codes = document.get("codes", {})
         rows = (ParseDict(row, pb.Check(code=codes.get(row.get("id")))) for row in document["checks"])
         checks = tuple(map(check_from_pb, rows))
-    except (orjson.JSONDecodeError, ParseError, KeyError, TypeError, AttributeError):
+    except orjson.JSONDecodeError, ParseError, KeyError, TypeError, AttributeError:
         raise DataDirProblem(
             f"{file}: failed to parse the registration; delete the file to start without that service"
         ) from None

@@ -170,7 +170,7 @@ def _read(file: Path) -> tuple[dict[str, str], dict[str, str]]:
     try:
         document = orjson.loads(read_private(file, "token", FILE_BYTES_MAX))
         return dict(document["agent"]), dict(document["services"])
-    except (orjson.JSONDecodeError, KeyError, TypeError, ValueError):
+    except orjson.JSONDecodeError, KeyError, TypeError, ValueError:
         raise DataDirProblem(
             f"{file}: failed to parse; delete it, then set the tokens and register the services again"
         ) from None

@@ -61,7 +61,7 @@ class Connection(asyncio.Protocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, connections: "Connections", http: asyncio.Protocol) -> None:
+    def __init__(self, connections: Connections, http: asyncio.Protocol) -> None:
         self._connections = connections
         self._http = http
         self._loop = asyncio.get_running_loop()

@@ -267,7 +267,7 @@ class _Link:
         headers = response_headers(reply, policy)
         if reply.stream:
             with reply.file or nullcontext():
-                async with aclosing(cast(AsyncGenerator[bytes, None], reply.stream)) as stream:
+                async with aclosing(cast(AsyncGenerator[bytes], reply.stream)) as stream:
                     self._outbox.put(encode(ResponseFrame(carried.id, reply.status, headers, b"", False)))
                     async for block in stream:
                         await self._send_body(carried, block)

@@ -395,7 +395,7 @@ async def _send_stream(
             await response.write(part)
         await response.write_eof()
     finally:
-        await cast(AsyncGenerator[bytes, None], stream).aclose()
+        await cast(AsyncGenerator[bytes], stream).aclose()
     return response
 
 
@@ -409,7 +409,7 @@ async def _stream_while_authorized(reply: Reply, admit: Admit) -> AsyncIterator[
     """Yields a long response, and checks the token before each chunk. If the check fails, a stream ends
     normally, but a file download raises ConnectionResetError so that it does not look complete."""
     parts = reply.stream or _read_blocks(cast(IO[bytes], reply.file))
-    async with aclosing(cast(AsyncGenerator[bytes, None], parts)):
+    async with aclosing(cast(AsyncGenerator[bytes], parts)):
         async for part in parts:
             try:
                 await admit()

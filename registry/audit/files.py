@@ -134,7 +134,7 @@ def _parse_head(text: bytes) -> Head | None:
     try:
         fields = orjson.loads(text)
         return Head(int(fields["seq"]), str(fields["hash"]))
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
 
 

@@ -79,10 +79,10 @@ class BackupKeys:
         if self.shared and saved.state[SECRETS].sealed and not saved_secrets(saved.state, self.shared):
             raise KeyUnusable("the keys file and the snapshot have different server root certificates")
 
-    def missing_keys(self, other: "BackupKeys") -> list[OperatorKey]:
+    def missing_keys(self, other: BackupKeys) -> list[OperatorKey]:
         return [key for key in other.keyring.keys if key not in self.keyring.keys]
 
-    def has_root_of(self, other: "BackupKeys") -> bool:
+    def has_root_of(self, other: BackupKeys) -> bool:
         return other.shared is None or (
             self.shared is not None and self.shared.root_pem == other.shared.root_pem
         )
@@ -187,7 +187,7 @@ class BackupFiles:
     def _previous_keys(self) -> BackupKeys | None:
         try:
             return BackupKeys.read(self.keys)
-        except (ConfigError, KeyUnusable):
+        except ConfigError, KeyUnusable:
             is_ours = self.keys == self.directory / KEYS_FILE
             if is_ours or not self.keys.exists() or (self.keys.is_file() and not self.keys.stat().st_size):
                 return None
@@ -201,7 +201,7 @@ def _read_meta(snapshot: Path) -> Meta | None:
     try:
         with snapshot.open("rb") as file, read_archive(file, in_memory=True) as archive:
             return archive.meta
-    except (FileNotFoundError, ArchiveInvalid):
+    except FileNotFoundError, ArchiveInvalid:
         return None
     except OSError as error:
         raise EnvironmentProblem(f"{snapshot}: cannot be read ({error.strerror})") from error

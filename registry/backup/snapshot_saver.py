@@ -84,9 +84,7 @@ class Schedule:
     retain_s: float
 
 
-def start_saver(
-    replica: Log, schedule: Schedule | None, clock: Clock, tasks: Tasks
-) -> "SnapshotSaver | None":
+def start_saver(replica: Log, schedule: Schedule | None, clock: Clock, tasks: Tasks) -> SnapshotSaver | None:
     """Starts a saver if there is a schedule. Raises EnvironmentProblem."""
     if schedule is None:
         return None

@@ -3,7 +3,6 @@
 import re
 from collections.abc import Iterable
 from enum import Enum
-from typing import TypeVar
 
 from weft.pb.catalog.v1 import acl_pb2
 
@@ -13,8 +12,6 @@ from .draft import Draft
 from .rules import refuse_unless
 from .state import WatchKey
 from .table import Table
-
-R = TypeVar("R")
 
 WATCH_ACL: WatchKey = ("acl",)
 
@@ -34,7 +31,7 @@ def acl_watch_keys(row: object) -> tuple[WatchKey]:
     return (WATCH_ACL,)
 
 
-def put_by_mode(draft: Draft, table: Table[R], row: R, mode: int) -> None:
+def put_by_mode[R](draft: Draft, table: Table[R], row: R, mode: int) -> None:
     exists = table.key(row) in draft.state[table]
     if exists and mode == Mode.CREATE.value:
         raise Conflict(f"{type(row).__name__} already exists")

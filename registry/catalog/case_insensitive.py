@@ -5,17 +5,15 @@ not be able to add instances to the other.
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from .state import Read, State, WatchKey
 from .tables.nodes import NODES, WATCH_NODES, watch_node
 from .tables.services import SERVICES_BY_NAME, WATCH_SERVICES, watch_service
 from .tree import Tree
 
-T = TypeVar("T")
 
-
-def lookup_service(
+def lookup_service[T](
     state: State, name: str, read: Callable[[str], Read[tuple[T, ...]]]
 ) -> Read[tuple[T, ...]]:
     """Calls `read` for the service `name`, falling back to a case-insensitive match.
@@ -28,7 +26,7 @@ def lookup_service(
     return _merge_reads(tuple(row for result in reads for row in result.rows), reads, WATCH_SERVICES)
 
 
-def lookup_node(state: State, name: str, read: Callable[[str], Read[T]]) -> Read[T]:
+def lookup_node[T](state: State, name: str, read: Callable[[str], Read[T]]) -> Read[T]:
     """Calls `read` for the node `name`, falling back to the first name that differs only in case."""
     if (name,) in state[NODES]:
         return read(name)
@@ -48,7 +46,7 @@ def other_spellings(rows: Tree[Any], name: str) -> list[str]:
     return [variant for variant in _spellings(name, has_prefix) if (variant,) in rows]
 
 
-def _merge_reads(rows: T, reads: list[Read[T]], names: WatchKey) -> Read[T]:
+def _merge_reads[T](rows: T, reads: list[Read[T]], names: WatchKey) -> Read[T]:
     """Returns one Read of `rows` that watches the keys of all `reads`, and also the key `names`. So any new
     name wakes a blocking query, but the returned index depends only on `reads`."""
     return Read(

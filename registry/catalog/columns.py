@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import MISSING, dataclass, fields, is_dataclass
 from itertools import islice
 from operator import attrgetter
-from typing import Any, Generic, TypeVar, get_origin, get_type_hints
+from typing import Any, get_origin, get_type_hints
 
 import msgspec
 
@@ -25,11 +25,10 @@ ROWS_MAX = 128
 BYTES_MAX = 256 * 1024
 """The size limit of a snapshot record. A larger record is halved until it fits or has one row."""
 
-T = TypeVar("T")
 Columns = list[list[Any]]
 
 
-class Column(msgspec.Struct, Generic[T], array_like=True, frozen=True, omit_defaults=True):
+class Column[T](msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
     """The values of one field for a batch of rows. `at` holds each row's index into `values`. `at` is empty
     if all rows share one value, or if `values` lists every row's value."""
 
@@ -83,10 +82,10 @@ class Interner:
         interned = self._interned.setdefault(hint, {})
         if get_origin(hint) is Mapping:
             return [interned.setdefault(tuple(value.items()), value) for value in values]
-        return list(map(interned.setdefault, values, values))
+        return list(map(interned.setdefault, values, values, strict=False))
 
 
-class Layout(Generic[T]):
+class Layout[T]:
     """How a snapshot stores the rows of one table. The columns are the annotated fields of the class `make`.
 
     - `stored_as`: a class with the fields to store, if `make` computes more from them.

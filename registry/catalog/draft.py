@@ -7,7 +7,7 @@ command is refused, `apply` discards its draft, so no command is applied in part
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from msgspec.structs import force_setattr
 
@@ -15,8 +15,6 @@ from .rows import Indexes, same_content, with_indexes
 from .state import WATCH_EVERYTHING, State, WatchIndex, WatchKey
 from .table import Index, Single, Table, Watch
 from .tree import Tree
-
-R = TypeVar("R")
 
 TOUCHED_PER_STEP = 64
 """How many watch keys `Draft.finish` updates between two yields: less than a millisecond of work."""
@@ -35,12 +33,12 @@ class Trigger:
     run: Callable[..., None]
 
 
-def on_put(table: Table[R]) -> Callable[[Callable[["Draft", R | None, R], None]], Trigger]:
+def on_put[R](table: Table[R]) -> Callable[[Callable[[Draft, R | None, R], None]], Trigger]:
     """Declares a trigger that runs after each write to `table`, with the old row (or None) and the new."""
     return partial(Trigger, table, "put")
 
 
-def on_delete(table: Table[R]) -> Callable[[Callable[["Draft", R], None]], Trigger]:
+def on_delete[R](table: Table[R]) -> Callable[[Callable[[Draft, R], None]], Trigger]:
     """Declares a trigger that runs after each deletion from `table`, with the deleted row."""
     return partial(Trigger, table, "delete")
 
@@ -77,7 +75,7 @@ class Draft:
         self._created = Indexes(index, index)  # shared by all new rows
         self._removes = False  # a row left an index, so a watch key may have lost its rows
 
-    def put(self, table: Table[R], row: R, *, force: bool = False) -> R:
+    def put[R](self, table: Table[R], row: R, *, force: bool = False) -> R:
         """Inserts or replaces a row, and returns it as stored. Skips an equal row unless `force` is set."""
         slots = self.state.slots
         key = table.key(row)
@@ -97,13 +95,13 @@ class Draft:
             run(self, old, row)
         return row
 
-    def amend(self, table: Table[R], row: R) -> None:
+    def amend[R](self, table: Table[R], row: R) -> None:
         """Replaces a stored row as it is: no trigger runs, no reader wakes, and no log index changes."""
         old = self.state[table].get(table.key(row))
         for index in (table, *table.secondary):
             self._reindex(index, old, row)
 
-    def _reindex(self, index: Index[R], old: R | None, row: R | None) -> None:
+    def _reindex[R](self, index: Index[R], old: R | None, row: R | None) -> None:
         slots = self.state.slots
         holds = index.predicate
         was = index.key(old) if old is not None and (holds is None or holds(old)) else None
@@ -114,7 +112,7 @@ class Draft:
         if key:
             slots[index] = slots.get(index, index.default).put(key, row)
 
-    def delete(self, table: Table[R], *rows: R) -> None:
+    def delete[R](self, table: Table[R], *rows: R) -> None:
         for row in rows:
             for index in (table, *table.secondary):
                 self._reindex(index, row, None)
@@ -129,10 +127,10 @@ class Draft:
             self.delete(table, row)
         return row is not None
 
-    def put_single(self, single: Single[R], row: R) -> None:
+    def put_single[R](self, single: Single[R], row: R) -> None:
         self.state.slots[single] = row
 
-    def with_log_indexes(self, row: R, old: Any) -> R:
+    def with_log_indexes[R](self, row: R, old: Any) -> R:
         create = old.indexes.create if old else 0
         return with_indexes(row, Indexes(create, self.index) if create else self._created)
 

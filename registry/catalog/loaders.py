@@ -39,7 +39,7 @@ class TablesLoader:
                 "start one at least as new as its writer"
             )
         columns = table.layout.decode_columns(run, self._shared)
-        rows = list(map(table.layout.make, *columns))
+        rows = list(map(table.layout.make, *columns, strict=False))
         if isinstance(table, Single):
             self._slots[table] = rows[-1]
             return
@@ -138,4 +138,4 @@ class _SortingLoader:
 
 
 def _is_ascending(keys: list[Key]) -> bool:
-    return all(map(lt, keys, islice(keys, 1, None)))
+    return all(map(lt, keys, islice(keys, 1, None), strict=False))

@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 MARK = f'{{"{SUPERVISED_KEY}":true}}'.encode()  # as a stored Config, whose JSON is canonical
 
 
-def is_supervised_sidecar(row: "Service") -> bool:
+def is_supervised_sidecar(row: Service) -> bool:
     return row.proxy is not None and MARK[1:-1] in row.proxy.config_json
 
 
-def under_own_name(row: "Service") -> "Service":
+def under_own_name(row: Service) -> Service:
     return with_values(row, tags=(), meta={}) if is_supervised_sidecar(row) else row

@@ -142,7 +142,7 @@ class _Section:
     def _field_error(self, key: str, reason: str) -> InvalidCommand:
         return InvalidCommand(f"{self._field}.{key}: {reason}")
 
-    def section(self, key: str) -> "_Section":
+    def section(self, key: str) -> _Section:
         path = f"{self._field}.{key}"
         return _Section(require_type(self._get(key), dict, InvalidCommand, f"{path}:"), path)
 

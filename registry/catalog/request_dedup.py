@@ -36,7 +36,7 @@ class ResultCache(Struct, frozen=True):
     older: tuple[_Generation, ...] = ()  # the oldest first
 
     @classmethod
-    def load(cls, items: Iterable[tuple[bytes, CommandResult]]) -> Generator[None, None, "ResultCache"]:
+    def load(cls, items: Iterable[tuple[bytes, CommandResult]]) -> Generator[None, None, ResultCache]:
         """Rebuilds the map from the output of `items`. Yields after each generation (1 to 2 ms of work)."""
         answers = cls()
         for _, group in groupby(items, lambda item: _generation_of(item[1])):
@@ -58,7 +58,7 @@ class ResultCache(Struct, frozen=True):
                 return outcome
         return None
 
-    def add(self, request_id: bytes, answer: CommandResult) -> "ResultCache":
+    def add(self, request_id: bytes, answer: CommandResult) -> ResultCache:
         key = (request_id,)
         if self.last and _generation_of(self.last) == _generation_of(answer):
             return ResultCache(self.newest.put(key, answer), answer, self.older)

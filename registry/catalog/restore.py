@@ -61,9 +61,7 @@ def apply_restore(draft: Draft, command: command_pb2.Restore) -> Steps:
     return ""
 
 
-def rehearse_restore(
-    draft: Draft, saved: State, terms: command_pb2.RestoreTerms
-) -> Generator[None, None, None]:
+def rehearse_restore(draft: Draft, saved: State, terms: command_pb2.RestoreTerms) -> Generator[None]:
     """Changes the draft as a restore of the decoded snapshot `saved` would. Raises InvalidCommand."""
     before = draft.state
     draft.replace_state(_rebase_state(draft, saved))
@@ -72,7 +70,7 @@ def rehearse_restore(
 
 def _carry_over(
     draft: Draft, before: State, restore_id: str, terms: command_pb2.RestoreTerms
-) -> Generator[None, None, None]:
+) -> Generator[None]:
     record_restore(draft, before, restore_id)
     yield from reconcile_after_restore(draft, before, restore_id)
     yield from keep_running(draft, before)
@@ -118,7 +116,7 @@ def digest_of(records: Iterable[bytes]) -> bytes:
     return digest.digest()
 
 
-def _hash_records(digest: "hashlib._Hash", records: Iterable[bytes]) -> None:
+def _hash_records(digest: hashlib._Hash, records: Iterable[bytes]) -> None:
     for record in records:
         digest.update(_LENGTH.pack(len(record)))
         digest.update(record)

@@ -7,13 +7,11 @@ the draft sets it. Times are Unix milliseconds. A field that ends in `_json` hol
 from collections.abc import Callable, Sequence
 from functools import cache
 from operator import attrgetter
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from weft.pb.catalog.v1 import state_pb2
 
 from ..errors import Conflict
-
-R = TypeVar("R")
 
 
 class Indexes(NamedTuple):
@@ -48,20 +46,20 @@ def tuple_getter(names: Sequence[str]) -> Callable[[Any], tuple[Any, ...]]:
     return get if len(names) > 1 else lambda row: (get(row),)
 
 
-def same_content(row: R, other: R | None) -> bool:
+def same_content[R](row: R, other: R | None) -> bool:
     """Whether two rows of a table are equal, ignoring their indexes."""
     kind: Any = type(row)
     _, values = _content_fields(kind)
     return other is not None and values(row) == values(other)
 
 
-def with_indexes(row: R, indexes: Indexes) -> R:
+def with_indexes[R](row: R, indexes: Indexes) -> R:
     kind: Callable[..., R] = type(row)
     _, values = _content_fields(kind)
     return kind(*values(row), indexes)
 
 
-def with_values(row: R, **changes: Any) -> R:
+def with_values[R](row: R, **changes: Any) -> R:
     """A fast `dataclasses.replace`. It leaves `indexes` zero, for `Draft.put` to set."""
     kind: Callable[..., R] = type(row)
     names, values = _content_fields(kind)

@@ -3,15 +3,13 @@
 from importlib import import_module
 from operator import attrgetter
 from pkgutil import iter_modules
-from typing import Any, TypeVar
+from typing import Any
 
 from . import cross_table, tables
 from .command import Handler, Validator
 from .draft import Draft, Relations, Trigger
 from .state import State
 from .table import Expiry, Single, Table, Watch
-
-T = TypeVar("T")
 
 _MODULES = [
     import_module(f"{package.__name__}.{name}")
@@ -20,7 +18,7 @@ _MODULES = [
 ]
 
 
-def _find_declarations(kind: type[T]) -> list[T]:
+def _find_declarations[T](kind: type[T]) -> list[T]:
     """Returns all module-level objects of this type. An object that several files import appears once."""
     declarations = (
         value for module in _MODULES for value in vars(module).values() if isinstance(value, kind)

@@ -86,8 +86,10 @@ def encode(state: State) -> Iterator[bytes]:
 def _watch_rows(state: State) -> Iterator[_WatchRow]:
     gone = state.tombstones
     for key, moved in state.moved.items():
-        kind, name = key if len(key) == 2 else (*key, None)
-        yield _WatchRow(kind, name, moved.index, moved.time_ms, bool(gone) and (moved.time_ms, *key) in gone)
+        name = key[1] if len(key) == 2 else None
+        yield _WatchRow(
+            key[0], name, moved.index, moved.time_ms, bool(gone) and (moved.time_ms, *key) in gone
+        )
 
 
 def batch_by_time(
@@ -128,7 +130,7 @@ def decode_steps(records: Iterable[bytes], newest: int = COMMAND_VERSION) -> Gen
             watches.add(*_WATCH_INDEXES.decode_columns(run, shared))
         elif run.table == _ANSWERS.table:
             ids, *rest = _ANSWERS.decode_columns(run, shared)
-            answers += zip(ids, map(CommandResult, *rest), strict=True)
+            answers += zip(ids, map(CommandResult, *rest, strict=False), strict=True)
         else:
             tables.add(run)
         yield

@@ -8,7 +8,7 @@ Values that every command creates are Structs, because a frozen dataclass is slo
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -16,16 +16,14 @@ from msgspec.structs import replace
 from .request_dedup import ResultCache
 from .tree import Tree
 
-T = TypeVar("T")
-
-WatchKey: TypeAlias = tuple[str, ...]
+type WatchKey = tuple[str, ...]
 """Names a set of rows that a reader can wait for. Its index advances when they change or are deleted."""
 
 WATCH_EVERYTHING: WatchKey = ("*",)
 """A restore touches this key to wake all readers."""
 
 
-class Read(Struct, Generic[T], frozen=True):
+class Read[T](Struct, frozen=True):
     """The result of a query. `index` is at least 1, and advances when `rows` may have changed."""
 
     rows: T
@@ -49,7 +47,7 @@ class Cluster:
     trust_domain: str
 
 
-class Slot(Generic[T]):
+class Slot[T]:
     """Names one value of a state: a table, an index or a single row."""
 
     def __init__(self, default: T) -> None:
@@ -69,7 +67,7 @@ class State(Struct, frozen=True):
     # Holds the tables and indexes. A draft writes only to its own copy of this dict.
     slots: dict[Slot[Any], Any] = field(default_factory=dict)
 
-    def __getitem__(self, slot: Slot[T]) -> T:
+    def __getitem__[T](self, slot: Slot[T]) -> T:
         value: T = self.slots.get(slot, slot.default)
         return value
 
@@ -77,10 +75,10 @@ class State(Struct, frozen=True):
     def datacenter(self) -> str:
         return self.cluster.datacenter if self.cluster else ""
 
-    def replace(self, **changes: Any) -> "State":
+    def replace(self, **changes: Any) -> State:
         return replace(self, **changes)
 
-    def mutable_copy(self) -> "State":
+    def mutable_copy(self) -> State:
         return replace(self, slots=self.slots.copy())
 
     def tree_leaves(self) -> list[object]:
@@ -98,5 +96,5 @@ class State(Struct, frozen=True):
             return False
         return any(map(after_index.__lt__, map(self.index_of, keys)))
 
-    def read(self, rows: T, *keys: WatchKey) -> Read[T]:
+    def read[T](self, rows: T, *keys: WatchKey) -> Read[T]:
         return Read(rows, max(map(self.index_of, keys)), keys)

@@ -1,12 +1,9 @@
 """Long work is a generator, so that the event loop can run between its steps."""
 
 from collections.abc import Generator
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def run_steps(steps: Generator[None, None, T]) -> T:
+def run_steps[T](steps: Generator[None, None, T]) -> T:
     while True:
         try:
             next(steps)

@@ -3,17 +3,15 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from .columns import Layout
 from .rows import tuple_getter
 from .state import Slot, State, WatchKey
 from .tree import Tree
 
-R = TypeVar("R")
 
-
-class Index(Slot[Tree[R]]):
+class Index[R](Slot[Tree[R]]):
     """The rows of a table, sorted by a unique combination of fields.
 
     With `where`, the index holds only the rows in which that attribute is true.
@@ -26,7 +24,7 @@ class Index(Slot[Tree[R]]):
         self.predicate: Callable[[R], object] | None = attrgetter(where) if where else None
 
 
-class Table(Index[R]):
+class Table[R](Index[R]):
     """A table's rows, sorted by their primary key.
 
     `place` is the table's position in a snapshot; a new table takes an unused number. `watches` returns the
@@ -57,7 +55,7 @@ class Table(Index[R]):
         return state[self].values()
 
 
-class Single(Slot[R]):
+class Single[R](Slot[R]):
     """A table with a single row. Snapshots omit the row while it equals the default."""
 
     def __init__(self, layout: Layout[Any], *, place: int, default: R) -> None:

@@ -9,10 +9,9 @@ collector.
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 Key = tuple[Any, ...]
-V = TypeVar("V")
 
 WIDTH = 32  # entries per node; 32 pointers are four cache lines, and three levels hold 32,768 rows
 _MIN = WIDTH // 4  # a node with fewer entries is merged; WIDTH // 2 would make splits and merges alternate
@@ -25,7 +24,7 @@ _Node = tuple[list[Any], list[Any]]
 _Path = list[tuple[_Node, int]]  # inner nodes from the root down, and which child was taken
 
 
-class Tree(Generic[V]):
+class Tree[V]:
     __slots__ = ("_height", "_root", "_size")
 
     def __init__(self, root: _Node = ([], []), height: int = 0, size: int = 0) -> None:
@@ -34,7 +33,7 @@ class Tree(Generic[V]):
         self._size = size
 
     @classmethod
-    def load(cls, items: Iterable[tuple[Key, V]]) -> "Tree[V]":
+    def load(cls, items: Iterable[tuple[Key, V]]) -> Tree[V]:
         """Builds a tree from items in strictly ascending key order, in linear time."""
         loader = Loader[V]()
         left = iter(items)
@@ -69,7 +68,7 @@ class Tree(Generic[V]):
             node = node[1][-1]
         return node[0][-1] if node[0] else None
 
-    def put(self, key: Key, value: V) -> "Tree[V]":
+    def put(self, key: Key, value: V) -> Tree[V]:
         # Copy each node while descending to the leaf. Only splitting a full leaf needs a second pass.
         (keys, values) = self._root
         height = self._height
@@ -98,7 +97,7 @@ class Tree(Generic[V]):
         path, _ = _descend(self._root, self._height, key)
         return _split(path, keys[half], halves, self._height, self._size + 1)
 
-    def without(self, key: Key) -> "Tree[V]":
+    def without(self, key: Key) -> Tree[V]:
         """Returns a tree without `key`, or `self` if the key is absent."""
         path, (keys, values) = _descend(self._root, self._height, key)
         at = bisect_left(keys, key)
@@ -112,7 +111,7 @@ class Tree(Generic[V]):
         root, height = _merge_underfull(path, (keys, values), self._height)
         return Tree(root, height, self._size - 1)
 
-    def changed_keys(self, other: "Tree[V]") -> list[Key]:
+    def changed_keys(self, other: Tree[V]) -> list[Key]:
         """The keys whose value is another object in `other`, or absent in one. Skips the shared nodes."""
         ours = [self._root]
         theirs = [other._root]
@@ -242,7 +241,7 @@ def _iter_leaves(node: _Node, height: int, start: Key) -> Iterator[_Node]:
         yield node
 
 
-class Loader(Generic[V]):
+class Loader[V]:
     """Builds a tree from entries that come in strictly ascending key order, a few at a time."""
 
     def __init__(self) -> None:

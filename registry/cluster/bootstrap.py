@@ -98,7 +98,7 @@ class Bootstrap:
             self._attempts += 1
             try:
                 await self._attempt()
-            except (BootstrapFailed, Twin):
+            except BootstrapFailed, Twin:
                 raise
             except NameTaken as error:
                 raise BootstrapFailed(f"--node-name {self._name}: {error}; choose a unique name") from None

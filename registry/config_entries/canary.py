@@ -71,7 +71,7 @@ class CanaryFinding:
     old_calls: int = integer("OldCalls", "All calls of the old version.", 0, COUNT_MAX)
 
     @classmethod
-    def of(cls, finding: Finding) -> "CanaryFinding":
+    def of(cls, finding: Finding) -> CanaryFinding:
         """Forged reports can make a count negative or absurd, which must not keep the canary from ending."""
         names = "bad", "calls", "old_bad", "old_calls"
         counts = {name: max(0, min(getattr(finding, name), COUNT_MAX)) for name in names}

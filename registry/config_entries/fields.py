@@ -3,7 +3,7 @@
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from weft.formats.regex import InvalidPattern, compile_pattern
 from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_ns
@@ -12,7 +12,6 @@ from weft.protocol.ports import ANY_PORT, NAME_HINT, is_port_name
 from .errors import InvalidEntry, UnreadableEntry
 from .schema import Spec, field, read, spec_of, to_document
 
-T = TypeVar("T")
 TEXT_CHARS_MAX = 256  # names, paths and header values
 ITEMS_MAX = 64  # per list; routes and sources have their own limits
 DAY_MS = 24 * 60 * 60 * 1000
@@ -230,14 +229,14 @@ def _parse_list(value: object, path: str, maximum: int) -> list[Any]:
     return value
 
 
-def nested(name: str, kind: type[T], doc: str, *, is_shown_empty: bool = False) -> Any:
+def nested[T](name: str, kind: type[T], doc: str, *, is_shown_empty: bool = False) -> Any:
     def parse(value: object, path: str) -> T | None:
         return None if is_shown_empty and value == {} else read(kind, value, path)
 
     return field(Spec(name, "object", doc, parse, to_document, kind, is_shown_empty), None)
 
 
-def objects(name: str, kind: type[T], doc: str, *, maximum: int = ITEMS_MAX) -> Any:
+def objects[T](name: str, kind: type[T], doc: str, *, maximum: int = ITEMS_MAX) -> Any:
 
     def parse(value: object, path: str) -> tuple[T, ...]:
         items = _parse_list(value, path, maximum)
@@ -249,7 +248,7 @@ def objects(name: str, kind: type[T], doc: str, *, maximum: int = ITEMS_MAX) -> 
     return field(Spec(name, f"list of objects, to {maximum}", doc, parse, serialise, kind), ())
 
 
-def object_map(name: str, kind: type[T], doc: str, *, check: Check, maximum: int = ITEMS_MAX) -> Any:
+def object_map[T](name: str, kind: type[T], doc: str, *, check: Check, maximum: int = ITEMS_MAX) -> Any:
     """A map from names to objects of the class `kind`. `check` validates each name."""
 
     def parse(value: object, path: str) -> dict[str, T]:

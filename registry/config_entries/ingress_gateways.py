@@ -83,7 +83,7 @@ class TlsSettings(NamedTuple):
     clients: FrontendValidation | None
 
 
-def tls_settings(gateway: GatewayTls | None, listener: "IngressListener | ApiListener") -> TlsSettings | None:
+def tls_settings(gateway: GatewayTls | None, listener: IngressListener | ApiListener) -> TlsSettings | None:
     """Merges the TLS settings; the listener's override the gateway's. Returns None without TLS."""
     if listener.redirects or (isinstance(listener, ApiListener) and listener.is_passthrough):
         return None
@@ -101,7 +101,7 @@ def tls_settings(gateway: GatewayTls | None, listener: "IngressListener | ApiLis
     )
 
 
-def _check_tls(path: str, gateway: GatewayTls | None, listener: "IngressListener | ApiListener") -> None:
+def _check_tls(path: str, gateway: GatewayTls | None, listener: IngressListener | ApiListener) -> None:
     tls = tls_settings(gateway, listener)
     own = listener.tls
     refuse_unless(

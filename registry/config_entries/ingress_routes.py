@@ -1,7 +1,7 @@
 """http-route and tcp-route, which connect the listeners of an api-gateway to services."""
 
 from dataclasses import dataclass, fields, replace
-from typing import Annotated, ClassVar, TypeVar
+from typing import Annotated, ClassVar
 
 from weft.formats.regex import InvalidPattern, compile_pattern
 from weft.proxy_rules.routes import RETRY_ON
@@ -141,10 +141,9 @@ class TimeoutFilter:
     idle_ms: int = duration("IdleTimeout", "Time limit with no data in either direction.")
 
 
-_Filter = TypeVar("_Filter", UrlRewrite, RetryFilter, TimeoutFilter)
-
-
-def _merge_filter(wide: _Filter | None, own: _Filter | None) -> _Filter | None:
+def _merge_filter[Filter: (UrlRewrite, RetryFilter, TimeoutFilter)](
+    wide: Filter | None, own: Filter | None
+) -> Filter | None:
     if not (wide and own):
         return own or wide
     return replace(

@@ -206,7 +206,7 @@ def decode_jwks(text: str, path: str = "JWKS") -> str:
         raw = base64.b64decode(text, validate=True)
         raw.decode()  # UTF-16 without a BOM passes this check, and must: Weft 0.1.0 may have stored it
         keys = json.loads(raw)["keys"]
-    except (binascii.Error, ValueError, TypeError, KeyError, RecursionError):
+    except binascii.Error, ValueError, TypeError, KeyError, RecursionError:
         raise InvalidEntry(path, 'must be base64 of UTF-8 JSON: {"keys": [...]}') from None
     if not isinstance(keys, list) or not keys or not all(isinstance(key, dict) for key in keys):
         raise InvalidEntry(path, "has no keys")

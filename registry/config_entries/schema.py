@@ -10,14 +10,13 @@ import json
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache
-from typing import Any, NamedTuple, TypeVar, cast, get_args
+from typing import Any, NamedTuple, cast, get_args
 
 from weft.formats.json_fields import canonical_key
 
 from .affects import Affects
 from .errors import InvalidEntry, UnreadableEntry
 
-T = TypeVar("T")
 _SPEC = "spec"
 
 
@@ -51,7 +50,7 @@ def field(spec: Spec, zero: object = None, factory: Callable[[], object] | None 
     return dataclasses.field(default=zero, metadata={_SPEC: spec})
 
 
-def spec_of(declared: "dataclasses.Field[Any]") -> Spec:
+def spec_of(declared: dataclasses.Field[Any]) -> Spec:
     return cast(Spec, declared.metadata[_SPEC])
 
 
@@ -74,14 +73,14 @@ def fields_of(kind: Any) -> dict[str, DeclaredField]:
     }
 
 
-def _full_spec(dataclass_field: "dataclasses.Field[Any]") -> Spec:
+def _full_spec(dataclass_field: dataclasses.Field[Any]) -> Spec:
     affects = next(
         (annotation for annotation in get_args(dataclass_field.type) if isinstance(annotation, Affects)), None
     )
     return dataclasses.replace(spec_of(dataclass_field), affects=affects)
 
 
-def _field_default(dataclass_field: "dataclasses.Field[Any]") -> object:
+def _field_default(dataclass_field: dataclasses.Field[Any]) -> object:
     return (
         dataclass_field.default_factory()
         if callable(dataclass_field.default_factory)
@@ -89,7 +88,7 @@ def _field_default(dataclass_field: "dataclasses.Field[Any]") -> object:
     )
 
 
-def read(kind: type[T], raw: object, path: str, *, is_lenient: bool = False, **preset: Any) -> T:
+def read[T](kind: type[T], raw: object, path: str, *, is_lenient: bool = False, **preset: Any) -> T:
     """Builds a `kind` from JSON. Extra keyword arguments preset attributes. Raises InvalidEntry.
 
     `is_lenient` is for the opaque `Config` of registrations. It ignores unknown keys, which other programs

@@ -1,7 +1,7 @@
 """Compiles config entries into a chain."""
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar, cast
+from typing import cast
 
 from weft.protocol.instance_names import ONE_INSTANCE
 
@@ -35,7 +35,6 @@ from .chain import (
 Lookup = Callable[[str, str], Entry | None]
 """Looks up a config entry by kind and name."""
 
-E = TypeVar("E", bound=Entry)
 TCP = "tcp"
 DEPTH_MAX = 32  # the most nested splitters or consecutive redirects; bounds the compiler's recursion
 
@@ -116,7 +115,7 @@ class _Compiler:
         router = self._find_entry(ServiceRouter, self._service)
         return self._add_router(router) if router else self._add_splitter(self._service)
 
-    def _find_entry(self, kind: type[E], name: str) -> E | None:
+    def _find_entry[E: Entry](self, kind: type[E], name: str) -> E | None:
         self._reads.add((kind.KIND, name))
         return cast(E | None, self._lookup(kind.KIND, name))
 

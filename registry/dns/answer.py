@@ -7,7 +7,7 @@ name with records of other types only gets NODATA. Both carry the domain's SOA (
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from dns.rcode import NXDOMAIN, REFUSED, SERVFAIL
 from dns.rdatatype import AAAA, ANY, CNAME, NS, PTR, SOA, SRV, TXT, A
@@ -38,7 +38,6 @@ from .limits import LOOKUPS_MAX
 from .names import DOMAINS, Aliases, Kind, Target, fold_case, hex_address, parse_name, reverse_address
 from .records import QNAME, HostAddress, Question, Record, Reply
 
-T = TypeVar("T")
 NAME_SERVERS_MAX = 3  # NS records per answer, as in Consul
 TTL_MAX_S = 2**31 - 1  # RFC 2181, 8
 _IMPORT_RIGHTS = {
@@ -74,7 +73,7 @@ class QueryContext(NamedTuple):
     node: str = ""  # the node that received the question, for `Near: _agent`
     in_order: bool = False  # True keeps the records in order, instead of shuffling them
 
-    def sample(self, rows: Iterable[T]) -> list[T]:
+    def sample[T](self, rows: Iterable[T]) -> list[T]:
         """Picks up to `answers_max` rows by a partial Fisher-Yates shuffle, unless `in_order` is set."""
         left = list(rows)
         count = min(self.answers_max, len(left))

@@ -51,10 +51,10 @@ class Instance(NamedTuple):
     srv: bytes
     host: Host | None
     # The same instance at its node's address. It is used if the instance's CNAME would point to itself.
-    on_node: "Instance | None" = None
+    on_node: Instance | None = None
     ports: tuple[NamedPort, ...] = ()
 
-    def with_port(self, port: int) -> "Instance":
+    def with_port(self, port: int) -> Instance:
         priority, weight, _ = SRV_HEAD.unpack(self.srv)
         on_node = self.on_node and self.on_node.with_port(port)
         return self._replace(srv=SRV_HEAD.pack(priority, weight, port), on_node=on_node)

@@ -96,7 +96,7 @@ def parse_query(wire: bytes, transport: Transport) -> Query | bytes | None:
         return usual
     try:
         message = dns.message.from_wire(wire)
-    except (dns.exception.DNSException, ValueError, struct.error):
+    except dns.exception.DNSException, ValueError, struct.error:
         return error_header(number, flags, FORMERR)
     return _validate_query(message, transport)
 
@@ -124,7 +124,7 @@ def _parse_fast_path(wire: bytes, number: int, flags: int, transport: Transport)
                 return None
             edns = Edns(payload, bool(more))
             at = at + OPT_BYTES + length
-    except (IndexError, struct.error, dns.exception.DNSException):
+    except IndexError, struct.error, dns.exception.DNSException:
         return None
     if at != len(wire) or rdclass != dns.rdataclass.IN or kind not in _USUAL_KINDS:
         return None

@@ -101,7 +101,7 @@ def virtual_name(service: str) -> dns.name.Name:
 def reverse_address(name: dns.name.Name) -> str:
     try:
         return str(ipaddress.ip_address(dns.reversename.to_address(name)))
-    except (dns.exception.DNSException, ValueError):
+    except dns.exception.DNSException, ValueError:
         return ""
 
 

@@ -130,7 +130,7 @@ class _ResponseProtocol(asyncio.DatagramProtocol):
     def datagram_received(self, data: bytes, addr: object) -> None:
         try:
             response = dns.message.from_wire(data)
-        except (dns.exception.DNSException, ValueError):
+        except dns.exception.DNSException, ValueError:
             return
         if self._query.is_response(response) and not self._waiting.done():
             self._waiting.set_result(response)

@@ -164,7 +164,7 @@ class DnsServer:
                 writer.write(len(answer).to_bytes(_LENGTH_BYTES, "big") + answer)
                 async with asyncio.timeout(limits.TCP_IDLE_S):
                     await writer.drain()
-        except (OSError, EOFError, TimeoutError):
+        except OSError, EOFError, TimeoutError:
             pass  # the client is gone, idle, or not reading
         finally:
             writer.transport.abort()

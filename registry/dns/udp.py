@@ -10,7 +10,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-IP_PKTINFO: int = getattr(socket, "IP_PKTINFO", 8)  # Linux's number; Python names it from 3.12 on
 DATAGRAM_BYTES_MAX = 65_535
 BATCH_MAX = 32  # datagrams per turn of the loop, so that a flood cannot starve other sockets
 _CONTROL_BYTES = socket.CMSG_SPACE(20)  # struct in6_pktinfo, the larger of the two
@@ -50,7 +49,7 @@ class UdpListener:
             if sock.family == socket.AF_INET6:
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
             else:
-                sock.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
+                sock.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
             sock.bind(address)
         except OSError:
             sock.close()

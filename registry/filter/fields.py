@@ -59,7 +59,7 @@ class Struct:
     selector to another one that is read instead.
     """
 
-    fields: Mapping[str, "Field"]
+    fields: Mapping[str, Field]
     aliases: Mapping[tuple[str, ...], tuple[str, ...]] = field(default_factory=dict)
     operations = frozenset[str]()
     zero = None
@@ -69,7 +69,7 @@ class Struct:
 class ListOf:
     """A list of objects. A comparison matches if it matches any item."""
 
-    item: "Field"
+    item: Field
     operations = frozenset((EMPTY,))
     zero = ()
 
@@ -78,7 +78,7 @@ class ListOf:
 class MapOf:
     """A map with arbitrary keys. `in` tests for a key."""
 
-    item: "Field"
+    item: Field
     operations = frozenset((IN, EMPTY))
     zero = None
 

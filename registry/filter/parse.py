@@ -29,12 +29,12 @@ class Comparison:
 
 @dataclass(frozen=True, slots=True)
 class Negation:
-    inner: "Tree"
+    inner: Tree
 
 
 @dataclass(frozen=True, slots=True)
 class Junction:
-    parts: tuple["Tree", ...]
+    parts: tuple[Tree, ...]
     is_or: bool
 
 

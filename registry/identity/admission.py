@@ -80,7 +80,7 @@ class Admission:
         try:
             async with asyncio.timeout(CUT_OFF_S):
                 await self._log.read_index()
-        except (WeftError, TimeoutError):
+        except WeftError, TimeoutError:
             return False
         self._failed_at = float("-inf")
         return True

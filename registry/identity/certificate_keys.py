@@ -173,12 +173,12 @@ def validate_key_pair(certificate: str, private_key: str) -> tuple[str, str]:
 def _check_pair(chain: bytes, key: bytes) -> None:
     try:
         public = x509.load_pem_x509_certificates(chain)[0].public_key()
-    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
+    except ValueError, UnsupportedAlgorithm, x509.InvalidVersion:
         raise InvalidEntry("Certificate", "cannot be read; specify X.509 certificates as PEM") from None
     try:
         # Skip RSA validation: only the public key is used here, and testing large primes stalls the server.
         own = load_pem_private_key(key, None, unsafe_skip_rsa_key_validation=True).public_key()
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         raise InvalidEntry("PrivateKey", "cannot be read; use an RSA, ECDSA or Ed25519 key as PEM") from None
     if own != public:
         raise InvalidEntry("PrivateKey", "does not match the first certificate; put its certificate first")

@@ -154,7 +154,7 @@ class ClusterSecrets:
             )
             if root_key and secrets.root.public_key() != secrets.root_key.public_key():
                 raise ValueError
-        except (ValueError, KeyError, TypeError, KeyUnusable, UnsupportedAlgorithm):
+        except ValueError, KeyError, TypeError, KeyUnusable, UnsupportedAlgorithm:
             raise ConfigError(f"{where}: is not a valid servers.join file; copy it from a server") from None
         return secrets
 

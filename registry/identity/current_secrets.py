@@ -39,7 +39,7 @@ class RootCipher:
         """Decrypts `sealed`. Returns "" if it is empty, or was encrypted under another root key."""
         try:
             return self._cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], purpose).decode()
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             return ""
 
 

@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -31,8 +30,6 @@ from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
 from .rotation import Rotation, cluster_of
 from .serial import new_serial
-
-T = TypeVar("T")
 
 ATTEMPTS = 4  # the leader may re-encrypt three keys, and each can make a step's compare-and-set fail
 # Each installation adds a root to every bundle until the rotation ends. This stays far below the bundles'
@@ -73,7 +70,7 @@ class ExternalCa:
         """Switches to a new self-signed root. Returns False if there is no active or lapsed chain."""
         return await self._on_current_state(self._remove)
 
-    async def _on_current_state(self, step: Callable[[State, Authority], Awaitable[T]]) -> T:
+    async def _on_current_state[T](self, step: Callable[[State, Authority], Awaitable[T]]) -> T:
         left = ATTEMPTS
         while True:
             await self._log.read_index()

@@ -66,6 +66,6 @@ def _failure(rule: BindingRule, bearer: Bearer, config: JwtConfig, state: State)
         return f"does not match without a claim for {missing}" if missing else "does not match"
     try:
         grants = rule_grants([rule], bearer, state, "")
-    except (LoginRefused, InvalidCommand):
+    except LoginRefused, InvalidCommand:
         return "matches, but the claims give it no valid BindName"
     return "matches" if grants else f"matches, but its {rule.bind_type} does not exist"

@@ -204,7 +204,7 @@ def _parse_leeway(config: Mapping[str, Any], name: str, default_s: float) -> flo
     value = config.get(name) or 0
     try:
         seconds = parse_duration_s(value) if isinstance(value, str) else value / 10**9
-    except (InvalidDuration, TypeError):
+    except InvalidDuration, TypeError:
         raise InvalidCommand(f"Config.{name}: must be a duration such as 30s") from None
     if not -86_400 <= seconds <= 86_400:
         raise InvalidCommand(f"Config.{name}: must be at most 24h")

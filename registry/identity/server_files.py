@@ -156,7 +156,7 @@ def _parse_certificates(pem: bytes) -> list[x509.Certificate]:
 def _is_signed_by(leaf: x509.Certificate, root: x509.Certificate) -> bool:
     try:
         leaf.verify_directly_issued_by(root)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 
@@ -164,7 +164,7 @@ def _is_signed_by(leaf: x509.Certificate, root: x509.Certificate) -> bool:
 def _public_key_der(key_pem: bytes) -> bytes:
     try:
         key = serialization.load_pem_private_key(key_pem, password=None)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         # Hide the original exception, which may quote the key file.
         raise ServerCertificateUnusable(f"the file in --tls-key is not a private key; {REMEDY}") from None
     return _spki(key.public_key())

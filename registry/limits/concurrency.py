@@ -15,7 +15,7 @@ class ConcurrencyLimit:
         self._kinds: list[tuple[int, Limit, dict[str, int]]] = []
         self.total = 0
 
-    def per_holder(self, maximum: int, limit: Limit) -> "ConcurrencyLimit":
+    def per_holder(self, maximum: int, limit: Limit) -> ConcurrencyLimit:
         """Adds a per-holder limit. `acquire` takes one holder for each limit, in the order of these calls."""
         self._kinds.append((maximum, limit, {}))
         return self

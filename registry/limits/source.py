@@ -11,6 +11,6 @@ def rate_limit_key(address: str) -> str:
         ip = ipaddress.ip_address(address.partition("%")[0])
     except ValueError:  # clients of a Unix socket have no address, and count as one source
         return ""
-    if ip.version == 6:
+    if isinstance(ip, ipaddress.IPv6Address):
         return str(ip.ipv4_mapped) if ip.ipv4_mapped else ip.packed[:8].hex()
     return str(ip)

@@ -39,6 +39,6 @@ def _load_tags(file: Path | None) -> dict[str, object]:
     """Reads the saved tags. Returns {} if the file is unreadable, so that all defined tags count as new."""
     try:
         document = orjson.loads(file.read_bytes()) if file else {}
-    except (OSError, orjson.JSONDecodeError):
+    except OSError, orjson.JSONDecodeError:
         return {}
     return document if isinstance(document, dict) else {}

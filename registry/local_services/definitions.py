@@ -192,7 +192,7 @@ class DefinitionFiles:
             for path in filter(is_definition_file, _list_files(self._paths)):
                 about = path.stat()
                 stamps.append((os.fspath(path), about.st_mtime_ns, about.st_size, about.st_ino))
-        except (OSError, ConfigError):
+        except OSError, ConfigError:
             stamps.append(("", 0, 0, 0))
         return tuple(stamps)
 
@@ -269,7 +269,7 @@ def _load_ids(file: Path | None) -> Ids:
         document = orjson.loads(read_private(file, "definition", FILE_BYTES_MAX * 8))
         lists = document["services"], document["checks"], document.get("sidecar_checks", ())
         return Ids(*(frozenset(map(str, names)) for names in lists))
-    except (orjson.JSONDecodeError, KeyError, TypeError):
+    except orjson.JSONDecodeError, KeyError, TypeError:
         raise DataDirProblem(
             f"{file}: failed to parse; delete it, then deregister any removed definitions by hand"
         ) from None

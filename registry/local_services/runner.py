@@ -175,7 +175,7 @@ class CheckRunner:
             running.reports_under_way += 1
         try:
             yield
-        except (NoServers, DeniedByDownPolicy):
+        except NoServers, DeniedByDownPolicy:
             if running and running.check.type == "ttl":
                 running.renewed.set()
                 running.tracker.critical_since = None
@@ -351,7 +351,7 @@ class CheckRunner:
             try:
                 await self._agent.deregister(service_id, UNRESTRICTED)
                 log.warning("service removed: critical for too long", service=service_id)
-            except (UnknownService, CommandRefused):
+            except UnknownService, CommandRefused:
                 continue
             except WeftError as error:
                 log.warning("failed to deregister a critical service", service=service_id, error=str(error))

@@ -52,7 +52,7 @@ class DefaultTenancy(TypedDict, total=False):
 
 class _Connect(TypedDict, total=False):
     Native: Annotated[bool, "The application speaks the mesh's TLS itself."]
-    SidecarService: Annotated["ServiceDefinition", "Also registers a sidecar. `{}` takes all defaults."]
+    SidecarService: Annotated[ServiceDefinition, "Also registers a sidecar. `{}` takes all defaults."]
 
 
 @Reading(is_lenient=True)
@@ -78,7 +78,7 @@ class ServiceSpec:
     service: Service
     checks: tuple[Check, ...]
     checks_given: bool  # True even for an empty list of checks
-    sidecar: "ServiceSpec | None" = None
+    sidecar: ServiceSpec | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -44,7 +44,7 @@ class Tracker:
     _failures: int
 
     @classmethod
-    def from_check(cls, check: Check, now: float) -> "Tracker":
+    def from_check(cls, check: Check, now: float) -> Tracker:
         since = now if check.status == CRITICAL else None
         result = (check.status, check.output, check.code)
         passed = now if check.status == PASSING else None

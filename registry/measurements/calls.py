@@ -5,7 +5,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Mapping
 from itertools import pairwise
 from operator import add, sub
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
 from weft.protocol.findings import Kind
@@ -14,7 +14,6 @@ from weft.telemetry.histogram import FINE_BOUNDS_S, FINE_BUCKETS
 from .tally import FINE, Tally
 
 UNANSWERED_MIN = 5  # quick cancellations count as given up only if there are at least this many
-K = TypeVar("K")
 _FINE_SUM = (1 << FINE.bits) - 1  # a histogram packed into one int, modulo this, is the sum of its buckets
 _FINE_MIDDLES_S = [(low * high) ** 0.5 for low, high in pairwise(FINE_BOUNDS_S)]
 
@@ -76,20 +75,20 @@ class Calls(NamedTuple):
     hung: int = 0
 
     @classmethod
-    def from_tally(cls, tally: Tally) -> "Calls":
+    def from_tally(cls, tally: Tally) -> Calls:
         """Leaves out the calls that have not ended, because each report counts those again."""
         counts = tally.ended - tally.refused, tally.bad, tally.client_errors, tally.cancelled
         return cls(*counts, tally.redirected, tally.abandoned, tally.response_bytes, tally.fine)
 
     @classmethod
-    def total(cls, parts: Iterable["Calls"]) -> "Calls":
+    def total(cls, parts: Iterable[Calls]) -> Calls:
         return cls._make(map(sum, zip(NO_CALLS, *parts, strict=True)))
 
-    def plus(self, other: "Calls") -> "Calls":
-        return Calls._make(map(add, self, other))
+    def plus(self, other: Calls) -> Calls:
+        return Calls._make(map(add, self, other, strict=False))
 
-    def without(self, part: "Calls") -> "Calls":
-        return Calls._make(map(sub, self, part))
+    def without(self, part: Calls) -> Calls:
+        return Calls._make(map(sub, self, part, strict=False))
 
     @property
     def successes(self) -> int:
@@ -106,7 +105,7 @@ class Calls(NamedTuple):
     def quantile_s(self, share: float) -> float:
         return Tally(fine=self.fine).quantile_s(share)
 
-    def with_quantiles(self, quantiles_s: Mapping[float, float]) -> "Calls":
+    def with_quantiles(self, quantiles_s: Mapping[float, float]) -> Calls:
         """Returns these calls with a histogram that has the stored quantiles. The rest is slower than any."""
         buckets = [0] * FINE_BUCKETS
         for share, seconds in (*sorted(quantiles_s.items()), (1, math.inf)):
@@ -114,7 +113,7 @@ class Calls(NamedTuple):
             buckets[bisect_left(FINE_BOUNDS_S, seconds)] += rank - sum(buckets)
         return self._replace(fine=FINE.pack(buckets))
 
-    def worst(self, count: int) -> "Calls":
+    def worst(self, count: int) -> Calls:
         """Returns the worst that `count` of these calls may have been, by each measure."""
         count = min(count, self.ended)
         buckets = list(FINE.unpack(self.fine))
@@ -130,7 +129,7 @@ class Calls(NamedTuple):
 NO_CALLS = Calls()
 
 
-def add_by_key(earlier: Mapping[K, Calls], later: Mapping[K, Calls]) -> dict[K, Calls]:
+def add_by_key[K](earlier: Mapping[K, Calls], later: Mapping[K, Calls]) -> dict[K, Calls]:
     """The calls that had not ended earlier are left out, because `later` counts them again."""
     total = {key: calls._replace(open=0, waiting=0, hung=0) for key, calls in earlier.items()}
     return total | {key: calls.plus(total.get(key, NO_CALLS)) for key, calls in later.items()}

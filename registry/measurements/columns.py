@@ -62,9 +62,9 @@ def filter_rows(columns: Columns, wanted: Sequence[bool]) -> Columns:
 
 
 def _to_flows(columns: Columns) -> list[Flow]:
-    figures = map(Figures, *(columns[name] for name in Figures._fields))
+    figures = map(Figures, *(columns[name] for name in Figures._fields), strict=False)
     sources, destinations, *others = (columns[name] for name in _FLOW_FIELDS)
-    return list(map(Flow, sources, destinations, figures, *others))
+    return list(map(Flow, sources, destinations, figures, *others, strict=False))
 
 
 class Sum:
@@ -139,7 +139,7 @@ class Sum:
             if max(columns[name]) > TOTAL_MAX:
                 columns[name] = [min(total, TOTAL_MAX) for total in columns[name]]
         columns["source"], columns["destination"] = zip(*pairs, strict=True)
-        columns["p50_us"] = list(map(mean_us, columns["weighted"], columns["timed"]))
+        columns["p50_us"] = list(map(mean_us, columns["weighted"], columns["timed"], strict=False))
         columns["by_caller"] = list(map(bool, columns["by_caller"]))
         columns["rerouted"] = [()] * len(pairs)
         reasons = (self._reasons[at].items() if at in self._reasons else () for at in places)

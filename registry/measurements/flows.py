@@ -4,7 +4,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from weft.protocol.instance_states import State
 
@@ -27,10 +27,9 @@ from .tally import (
     Row,
     Tally,
 )
-from .window import Batch, K
+from .window import Batch
 
-T = TypeVar("T")
-Steps = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 """A generator for long work. It yields often, so that its caller can let the event loop run."""
 
 Pair = tuple[str, str]
@@ -111,7 +110,7 @@ class LeftOut(NamedTuple):
     not_allowed: int = 0  # intentions deny these calls, but the sidecar did not report them as denied
 
     @classmethod
-    def combine(cls, parts: Iterable["LeftOut"]) -> "LeftOut":
+    def combine(cls, parts: Iterable[LeftOut]) -> LeftOut:
         return cls(*map(sum, zip(cls(), *parts, strict=True)))
 
 
@@ -157,7 +156,7 @@ def merge_figures(parts: Sequence[Figures]) -> Figures:
     if len(parts) <= 1:
         return parts[0] if parts else NO_FIGURES
     requests, errors, refused, p50s, p99s, reasons, *others = zip(*parts, strict=True)
-    weighted_sum = sum(map(weighted_log, requests, p50s))
+    weighted_sum = sum(map(weighted_log, requests, p50s, strict=False))
     p50_us = mean_us(weighted_sum, sum(n for n, p50 in zip(requests, p50s, strict=True) if p50))
     all_reasons = dict(sum(map(Counter, filter(None, reasons)), Counter[str]()))
     return Figures(
@@ -213,7 +212,7 @@ def sum_reports(
     return flows, by_pair
 
 
-def _sum_queues(reports: Reports, key_of: Callable[[Part], T]) -> Counter[T]:
+def _sum_queues[T](reports: Reports, key_of: Callable[[Part], T]) -> Counter[T]:
     queued = Counter[T]()
     for part, (count, _, _) in reports.open_parts.items():
         if part.kind == QUEUE:
@@ -227,7 +226,7 @@ def _sum_rows(rows: Sequence[Row], level: Level | None) -> Tally:
     return tally
 
 
-def _sum_batches(
+def _sum_batches[K: (Edge, Part)](
     batches: Iterable[Batch[K]], levels: Mapping[K, Level], wanted: Callable[[K], bool]
 ) -> Steps[dict[K, Tally]]:
     rows_of: dict[K, list[Row]] = {key: [] for key in levels if wanted(key)}

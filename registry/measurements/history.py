@@ -237,7 +237,9 @@ def sum_block(block: Block, service: str, may_read: Callable[[str], bool]) -> St
         columns = block.columns(chunk)
         wanted = [service in ("", called) and may_read(called) for called in columns["destination"]]
         columns = filter_rows(columns, wanted)
-        parts.append(merge_figures(list(map(Figures, *(columns[name] for name in Figures._fields)))))
+        parts.append(
+            merge_figures(list(map(Figures, *(columns[name] for name in Figures._fields), strict=False)))
+        )
         yield
     return merge_figures(parts)
 

@@ -28,7 +28,7 @@ class Operation(NamedTuple):
         return f"{self.kind} {self.name}"
 
     @classmethod
-    def parse(cls, text: str) -> "Operation":
+    def parse(cls, text: str) -> Operation:
         return cls(*text.split(" ", 1))
 
 

@@ -117,7 +117,7 @@ class CatalogCache:
 
     def decide(self, state: State, source: str, destination: str) -> IntentionDecision:
         tables = policy_tables(state)
-        if not all(map(is_, tables, self._pairs_of)) or len(self._pairs) >= PAIRS_MAX:
+        if not all(map(is_, tables, self._pairs_of, strict=False)) or len(self._pairs) >= PAIRS_MAX:
             self._pairs = {}
             self._pairs_of = tables
         pair = source, destination
@@ -161,7 +161,7 @@ class CatalogCache:
 
     def monitored(self, state: State) -> Monitored:
         tables = state[CONFIG_ENTRIES], state[EXPERIMENTS], state[RUNNING_WATCHES]
-        if self._monitored is None or not all(map(is_, tables, self._monitored[0])):
+        if self._monitored is None or not all(map(is_, tables, self._monitored[0], strict=False)):
             self._monitored = tables, find_monitored(state)
         return self._monitored[1]
 
@@ -271,7 +271,7 @@ class Reporter:
             self._own_target(state, monitored),
             is_placeholder(state, OVERFLOW),
         )
-        if len(self._credits) > CALLS_MAX or not all(map(is_, inputs, self._credits_of)):
+        if len(self._credits) > CALLS_MAX or not all(map(is_, inputs, self._credits_of, strict=False)):
             self._credits = {}
             self._credits_of = inputs
         if len(self._allowed_in) > CALLS_MAX:

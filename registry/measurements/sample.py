@@ -62,11 +62,11 @@ class Sample:
         self._counts: dict[Measure, Count] = {}
 
     @classmethod
-    def of(cls, calls: Calls, span_s: float = 0.0) -> "Sample":
+    def of(cls, calls: Calls, span_s: float = 0.0) -> Sample:
         """Returns a sample of calls that need no witness, such as those of a stored baseline."""
         return cls({Witness(False, "", "known"): calls}, Trust.SEVERAL_CALLERS, span_s)
 
-    def without_lone_claims(self) -> "Sample":
+    def without_lone_claims(self) -> Sample:
         """Returns this sample without the bad calls that only one of several calling instances reports."""
         return _Agreed(self.reports, self.trust) if sum(map(len, self._sent.values())) > 1 else self
 

@@ -57,7 +57,7 @@ class Edge(NamedTuple):
     reporter: str = ""
 
     @property
-    def without_reporter(self) -> "Edge":
+    def without_reporter(self) -> Edge:
         if self.inbound:
             return Edge(True, self.source, self.destination) if self.target or self.reporter else self
         return self._replace(reporter="") if self.reporter else self
@@ -160,7 +160,7 @@ class Tally:
         self.handed_back = 0
         self.statuses = 0
 
-    def add(self, other: "Tally") -> None:
+    def add(self, other: Tally) -> None:
         self.ended += other.ended
         self.failed += other.failed
         self.fine += other.fine
@@ -187,7 +187,7 @@ class Tally:
         self.statuses |= other.statuses
 
     @classmethod
-    def merge(cls, tallies: Iterable["Tally"]) -> Self:
+    def merge(cls, tallies: Iterable[Tally]) -> Self:
         total = cls()
         for tally in tallies:
             total.add(tally)

@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import takewhile
 from operator import attrgetter
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from .tally import Edge, Part, Row, Tally
 
@@ -13,20 +13,18 @@ SPAN_S = 60
 SPAN_MIN_S = 20  # even a full window keeps this much, so that the history can record a whole 10 s interval
 TALLIES_MAX = 300_000  # the window's capacity; at about 550 bytes per tally, 165 MB
 
-K = TypeVar("K", Edge, Part)
-
 
 def match_all(_: object) -> bool:
     return True
 
 
-class Batch(NamedTuple, Generic[K]):
+class Batch[K: (Edge, Part)](NamedTuple):
     at_s: float
     edges: Sequence[K]
     rows: Sequence[Row]
 
 
-class Window(Generic[K]):
+class Window[K: (Edge, Part)]:
     """A sliding window of the sidecars' recent call reports, with a bounded size.
 
     When it is full, it drops the oldest reports, so that the rest has no gaps. It holds all reports after

@@ -27,7 +27,7 @@ DIRECT = "none"
 class Import:
     """An imported service. Its target ids are renamed to ours, but its endpoints are as exported."""
 
-    protocol: "pb.Protocol.ValueType"
+    protocol: pb.Protocol.ValueType
     routes: Sequence[pb.Route]
     targets: Mapping[str, ExportedTarget]
     groups: frozenset[str]
@@ -38,7 +38,7 @@ def decode_import(row: ImportedService) -> Import:
     export = row.decode()
     try:
         check_ports(export)  # an older version has stored these fields unread
-    except (InvalidCommand, Unusable):
+    except InvalidCommand, Unusable:
         export.ClearField("port_routes")
         for exported in export.targets:
             exported.ClearField("ports")

@@ -40,7 +40,7 @@ class PeerTarget(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class LinkedChain:
     chain: Chain
-    protocol: "pb.Protocol.ValueType"
+    protocol: pb.Protocol.ValueType
     routes: Sequence[pb.Route]
     failover: Mapping[str, Sequence[str]]  # the fail-over lists of our own targets, by id
     peer_targets: Mapping[str, PeerTarget]  # the targets in peers, by id
@@ -48,7 +48,7 @@ class LinkedChain:
     ports: Ports = NO_PORTS  # the named ports of the upstream's service
     leads_to: Sequence[str] = ("",)  # the ports that the routes lead to; each needs a copy of the targets
 
-    def for_port(self, port: str, ports: Ports, *, keeps_protocol: bool) -> "LinkedChain":
+    def for_port(self, port: str, ports: Ports, *, keeps_protocol: bool) -> LinkedChain:
         """Narrows the routes to those for `port`, which is one of `ports` or "" for the default port."""
         if not (port or ports or any(map(has_named_port, self.routes))):
             return self

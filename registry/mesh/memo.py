@@ -8,7 +8,7 @@ compares its inputs by identity.
 import hashlib
 from collections.abc import Callable, Hashable
 from operator import is_
-from typing import TypeVar, cast
+from typing import cast
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
@@ -17,7 +17,6 @@ RESOURCES_MAX = 262_144
 
 _VERSION_CHARS = 16  # 64 bits of SHA-256 suffice, because only versions of the same resource are compared
 
-T = TypeVar("T")
 _Inputs = tuple[object, ...]
 
 
@@ -25,11 +24,15 @@ class Memo:
     def __init__(self) -> None:
         self._cache: dict[tuple[str, Hashable], tuple[_Inputs, object]] = {}
 
-    def get(self, name: str, of: Hashable, inputs: _Inputs, make: Callable[[], T]) -> T:
+    def get[T](self, name: str, of: Hashable, inputs: _Inputs, make: Callable[[], T]) -> T:
         """Returns `make()`, cached under the key (`name`, `of`) until one of `inputs` is replaced.
         `make` may read only `inputs`. The caller must not change the result."""
         cached = self._cache.get((name, of))
-        if cached is not None and len(cached[0]) == len(inputs) and all(map(is_, cached[0], inputs)):
+        if (
+            cached is not None
+            and len(cached[0]) == len(inputs)
+            and all(map(is_, cached[0], inputs, strict=False))
+        ):
             return cast(T, cached[1])
         if len(self._cache) >= RESOURCES_MAX:
             self._cache.clear()

@@ -4,7 +4,7 @@ from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from itertools import product
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.features import ROWS, SHEDDING
@@ -66,7 +66,6 @@ from .targets import compile_target, imported_target
 from .tcp_streams import has_http_rules
 from .transparent import original_destinations
 
-T = TypeVar("T")
 _TARGET_BYTES = 256  # estimated size of a target without its fail-over list
 _SNI_BYTES = 128  # estimated size of the SNI that we add to an imported endpoint
 
@@ -135,7 +134,7 @@ class OutboundCompiler:
         key = (*_cache_key(caller.proxy), SHEDDING in caller.features, ROWS in caller.features)
         return self._cache_per_state(caller.state, key, make)
 
-    def _cache_per_state(self, state: State, key: Hashable, make: Callable[[], T]) -> T:
+    def _cache_per_state[T](self, state: State, key: Hashable, make: Callable[[], T]) -> T:
         return self._memo.get("of this state", "", (state,), Memo).get("", key, (), make)
 
     def select_endpoints(self, state: State, selection: Selection) -> tuple[pb.Resource, int]:
@@ -234,7 +233,7 @@ class OutboundCompiler:
 
         return self._memo.resource(imported.name, "rows", (imported, stored), make)
 
-    def _listener_protocol(self, state: State, row: Upstream, linked: LinkedChain) -> "pb.Protocol.ValueType":
+    def _listener_protocol(self, state: State, row: Upstream, linked: LinkedChain) -> pb.Protocol.ValueType:
         """Returns the protocol of an upstream's local listener, which is normally the declared one.
 
         Without a declared protocol, an upstream that names one instance gets TCP, unless the port's HTTP
@@ -516,7 +515,7 @@ def _failover_count(remote: PeerTarget) -> int:
 
 
 def _compile_upstream(
-    caller: Caller, row: Upstream, linked: LinkedChain, protocol: "pb.Protocol.ValueType"
+    caller: Caller, row: Upstream, linked: LinkedChain, protocol: pb.Protocol.ValueType
 ) -> pb.Resource:
     has_socket = bool(row.local_bind_socket_path)
     return pb.Resource(

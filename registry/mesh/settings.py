@@ -6,7 +6,7 @@ An upstream's settings apply to all its targets. Settings for a target's own ser
 """
 
 import dataclasses
-from typing import Any, TypeVar
+from typing import Any
 
 from weft.protocol.instance_names import service_of
 from weft.protocol.peers import qualified
@@ -19,8 +19,6 @@ from ..catalog.tables.services import Proxy
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.schema import read
 from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults, UpstreamConfig
-
-T = TypeVar("T")
 
 
 class UpstreamSettings:
@@ -81,7 +79,7 @@ def _parse_mesh_gateway(rest_json: bytes) -> UpstreamConfig:
     return parse_defaults({"MeshGateway": value}) if value else NO_CONFIG
 
 
-def merge_settings(wide: T, narrow: T) -> T:
+def merge_settings[T](wide: T, narrow: T) -> T:
     """Merges recursively. Each field that `narrow` sets overrides the field of `wide`."""
     if wide is narrow or narrow is NO_CONFIG:
         return wide

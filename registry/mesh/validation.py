@@ -80,7 +80,7 @@ def _check_roots(roots: str) -> None:
     )
     try:
         x509.load_pem_x509_certificates(pem.stored_certificates(roots.encode(), "CACertificates"))
-    except (ConfigError, ValueError, x509.InvalidVersion):
+    except ConfigError, ValueError, x509.InvalidVersion:
         raise values.Unusable(
             "CACertificates cannot be read; it must contain inline PEM certificates"
         ) from None
@@ -154,7 +154,7 @@ def check_trusted_headers(state: State, entry: Entry) -> None:
                     raise InvalidEntry(f"{at}.RequestHeaders", why)
 
 
-def check_routes(before: State, after: State, entry: Entry) -> Generator[None, None, None]:
+def check_routes(before: State, after: State, entry: Entry) -> Generator[None]:
     """Checks each discovery chain that the config entry affects. Raises ImpossibleChain."""
     for service in affected_services([(entry.kind, entry.name)], routing_entries(after)):
         check_chain(before, after, service)

@@ -183,7 +183,7 @@ class SeenCalls:
         now = self._aggregator.now()
         inputs = (*policy_tables(state), state[LAST_RESTORE])
         is_old = now - self._settled_s >= SETTLED_S or len(self._settled) >= PAIRS_MAX
-        if is_old or not all(map(is_, inputs, self._settled_for)):
+        if is_old or not all(map(is_, inputs, self._settled_for, strict=False)):
             self._settled = set()
             self._settled_for = inputs
             self._settled_s = now

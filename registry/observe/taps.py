@@ -67,7 +67,7 @@ class Reader:
     streams: set[TapStream] = field(default_factory=set)
     elsewhere: dict[str, int] = field(default_factory=dict)  # address of a server -> sidecars there
     silent: set[str] = field(default_factory=set)  # addresses of servers that have yet to answer
-    _queue: "asyncio.Queue[bytes]" = field(default_factory=lambda: asyncio.Queue(QUEUE_MAX))
+    _queue: asyncio.Queue[bytes] = field(default_factory=lambda: asyncio.Queue(QUEUE_MAX))
     _lost: int = 0
     _notes: list[str] = field(default_factory=list)
     _news: asyncio.Event = field(default_factory=asyncio.Event)

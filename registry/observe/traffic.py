@@ -5,7 +5,7 @@ import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from ..measurements.flows import (
     Figures,
@@ -29,8 +29,6 @@ from ..measurements.usual_latency import UsualLatency
 from ..measurements.window import SPAN_S, Window
 from ..replica.slicing import run_in_slices
 
-T = TypeVar("T")
-
 SLICE_S = 0.005
 READINGS_MAX = 6  # the most cached query results; each takes about 1 kB per pair of services
 CHEAP_TALLIES_MAX = 500  # up to this many tallies, any change invalidates the cache: summing takes 1 to 2 ms
@@ -39,7 +37,7 @@ LONG_FLOWS_PER_S = 100  # like FLOWS_PER_S, for queries of the history; cached f
 SERIES_MAX = 32  # cached one-hour series; each takes about 150 kB
 
 
-def compute_in_slices(steps: Steps[T]) -> Awaitable[T]:
+def compute_in_slices[T](steps: Steps[T]) -> Awaitable[T]:
     return run_in_slices(steps, SLICE_S, lasting=False)
 
 

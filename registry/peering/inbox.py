@@ -2,7 +2,6 @@
 
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -34,7 +33,6 @@ from .errors import sanitise_text
 from .outbox import ACL, GATEWAYS, TRUST
 from .role_rules import disabled_form, validate_shared
 
-M = TypeVar("M", bound=Message)
 _SERIAL_BYTES_MAX = 20  # RFC 5280, 4.1.2.2
 _SUBJECT_CHARS_MAX = 256  # more than any valid name has
 _TOO_MANY_SHARED = "the peer shares too many roles and tokens"
@@ -142,9 +140,7 @@ class Inbox:
         problems = [*bad_leaves, *bad_roots]
         refuse_unless(not problems, "; ".join(dict.fromkeys(problems)))
 
-    def _check_acl(
-        self, update: pb.Update, command: ImportFromPeer, ack: pb.Ack
-    ) -> Generator[None, None, None]:
+    def _check_acl(self, update: pb.Update, command: ImportFromPeer, ack: pb.Ack) -> Generator[None]:
         refuse_unless(self.accepts_roles, "this cluster does not accept the peer's roles")
         refuse_unless(len(update.acl) <= limits.UPDATE_NAMES_MAX, "it has too many roles and tokens")
         for key, body in update.acl.items():
@@ -199,7 +195,7 @@ class Inbox:
         self._sizes[name] = size
 
 
-def _decode(kind: type[M], body: bytes) -> M:
+def _decode[M: Message](kind: type[M], body: bytes) -> M:
     try:
         return kind.FromString(body)
     except DecodeError:

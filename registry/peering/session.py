@@ -7,7 +7,7 @@ with full buffers cannot block each other.
 import asyncio
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import WeftError
@@ -32,8 +32,6 @@ from .outbox import Outbox, Watches
 from .role_outbox import RoleOutbox
 from .token import validate_servers
 from .transport import CLOSE_S, FrameStream
-
-T = TypeVar("T")
 
 WATCH_S = 3600.0  # each export is rechecked after 1 to 2 times this long, even if no watch fired
 RETRY_REFUSED_S = 30.0  # how often refused parts are sent again, in case the peer now accepts them
@@ -209,7 +207,7 @@ class Session:
             if command.HasField("trust"):
                 self._beat_now.set()
 
-    async def _run_in_slices(self, steps: Generator[None, None, T]) -> T:
+    async def _run_in_slices[T](self, steps: Generator[None, None, T]) -> T:
         try:
             while True:
                 ends = self._now() + limits.SLICE_S

@@ -42,7 +42,7 @@ def parse_token(text: str) -> Token:
     try:
         packed = "".join(text[: limits.TOKEN_CHARS_MAX].split())
         token = msgspec.json.decode(base64.b64decode(packed, validate=True), type=Token)
-    except (ValueError, RecursionError, msgspec.MsgspecError):
+    except ValueError, RecursionError, msgspec.MsgspecError:
         raise PeeringRefused(
             "invalid or incomplete peering token; copy all that `weft peering invite` printed"
         ) from None
@@ -60,7 +60,7 @@ def validate_servers(addresses: Sequence[str], roots_pem: str) -> None:
     rules.check_length("CA", roots_pem, limits.SERVER_ROOTS_CHARS_MAX)
     try:
         x509.load_pem_x509_certificates(roots_pem.encode())
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         raise PeeringRefused(
             "the root of the peer's servers is not a valid certificate; get a new token"
         ) from None

@@ -258,7 +258,7 @@ def _read_join_progress(folder: Path) -> _JoinProgress | None:
     path = folder / JOINING_FILE
     try:
         return _JoinProgress(**orjson.loads(read_secret(path, "joining"))) if path.exists() else None
-    except (orjson.JSONDecodeError, TypeError):
+    except orjson.JSONDecodeError, TypeError:
         return _JoinProgress()
 
 

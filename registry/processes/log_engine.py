@@ -1,6 +1,6 @@
 """Opens the log with the configured engine: Raft or etcd."""
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from weft.kernel.addresses import join_host_port
 from weft.kernel.errors import ConfigError
@@ -13,7 +13,7 @@ from .settings import ServerSettings
 if TYPE_CHECKING:
     from ..replica.etcd.engine import EtcdLog
 
-ServerLog: TypeAlias = "Replica | EtcdLog"
+type ServerLog = Replica | EtcdLog
 
 SERVER_PORT = 8300  # with etcd, this port only appears in the server's address; nothing listens on it
 
@@ -39,7 +39,7 @@ async def open_log(settings: ServerSettings) -> ServerLog:
     return await Replica.start(options)
 
 
-async def _open_etcd_log(settings: ServerSettings) -> "EtcdLog":
+async def _open_etcd_log(settings: ServerSettings) -> EtcdLog:
     from ..replica.etcd.engine import open_etcd  # at the start, and only in a server that uses etcd
 
     cluster = settings.cluster

@@ -186,7 +186,7 @@ class ServerSecrets:
             return replace(self._own.shared, servers=addresses or self._own.shared.servers, rotating=rotating)
         return ClusterSecrets(self._settings.datacenter, addresses, self._root_pem(), "", rotating)
 
-    async def wait_for_join_files(self, failure: "asyncio.Future[BaseException]") -> None:
+    async def wait_for_join_files(self, failure: asyncio.Future[BaseException]) -> None:
         """At the first start, waits a limited time for the join files. Raises if the server fails."""
         own = self._own
         cluster = self._settings.cluster

@@ -39,7 +39,7 @@ class _Node:
 
     fact: Fact
     value: Any
-    readers: dict["Subscriber", None] = field(default_factory=dict)
+    readers: dict[Subscriber, None] = field(default_factory=dict)
 
 
 @dataclass(slots=True, eq=False)
@@ -85,7 +85,7 @@ class Fanout:
     def is_watched(self, key: WatchKey) -> bool:
         return key in self._watchers or key in self._facts or key == WATCH_EVERYTHING
 
-    def advance(self, state: State, touched: Collection[WatchKey], now: float) -> Generator[None, None, None]:
+    def advance(self, state: State, touched: Collection[WatchKey], now: float) -> Generator[None]:
         """Moves to the catalog version `state`, and queues a push for each proxy whose inputs have changed.
 
         The generator yields between slices of work. Only `remove` may run between its steps.

@@ -50,7 +50,7 @@ class LostInstances:
         """Returns the doubts by the key of the endpoint."""
         tables: tuple[Slot[Any], ...] = (LOST_NODES, SERVICES, INTENTIONS, INTENTION_DEFAULTS, CONFIG_ENTRIES)
         inputs = tuple(state[table] for table in tables) if len(state[LOST_NODES]) else None
-        if not (inputs and self._inputs and all(map(is_, inputs, self._inputs))):
+        if not (inputs and self._inputs and all(map(is_, inputs, self._inputs, strict=False))):
             self._inputs = inputs
             self._doubts = dict(self._find_doubts(state)) if inputs else {}
             self._memo = Memo()

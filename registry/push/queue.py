@@ -3,9 +3,7 @@
 import heapq
 import itertools
 from collections.abc import Hashable, Iterator
-from typing import Generic, NamedTuple, TypeVar
-
-T = TypeVar("T", bound=Hashable)
+from typing import NamedTuple
 
 SLACK_S = 0.002  # for each proxy that a change concerns; so a small change overtakes a mesh-wide one
 ORDINARY_EVERY = 8  # urgent pushes leave one place in this many to the others
@@ -23,7 +21,7 @@ def new_ticket(now: float, proxies: int, *, is_urgent: bool) -> Ticket:
     return Ticket(not is_urgent, now + proxies * SLACK_S, now)
 
 
-class PushQueue(Generic[T]):
+class PushQueue[T: Hashable]:
     def __init__(self) -> None:
         self._tickets: dict[T, Ticket] = {}  # in the order of arrival
         self._heaps: tuple[list[tuple[Ticket, int, T]], ...] = ([], [])  # they also hold replaced tickets

@@ -61,7 +61,7 @@ class Config:
     dropped: tuple[Member, ...] = ()
 
     @classmethod
-    def from_ids(cls, voters: Iterable[str], learners: Iterable[str] = ()) -> "Config":
+    def from_ids(cls, voters: Iterable[str], learners: Iterable[str] = ()) -> Config:
         members = [*map(Member, voters), *(Member(learner, voter=False) for learner in learners)]
         return cls(tuple(sorted(members, key=lambda member: member.id)))
 
@@ -79,7 +79,7 @@ class Config:
                 return member
         return None
 
-    def apply_change(self, change: Change) -> "Config":
+    def apply_change(self, change: Change) -> Config:
         """The next configuration. Raises ChangeRefused when the change makes no sense here."""
         existing = self.get(change.id)
         others = [member for member in self.members if member.id != change.id]
@@ -110,7 +110,7 @@ class Config:
         return json.dumps(document, separators=(",", ":")).encode()
 
     @classmethod
-    def decode(cls, data: bytes) -> "Config":
+    def decode(cls, data: bytes) -> Config:
         """Raises ValueError for anything that `encode` does not write."""
         document = json.loads(data)
         if isinstance(document, dict):

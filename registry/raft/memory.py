@@ -76,7 +76,7 @@ class MemoryStorage:
         del self._entries[: first - self._first]
         self._first = first
 
-    def simulate_restart(self) -> "MemoryStorage":
+    def simulate_restart(self) -> MemoryStorage:
         """Returns a copy as after a restart, without any partly received snapshot."""
         copy = MemoryStorage(replace(self._meta))
         copy._hard = self._hard

@@ -10,7 +10,6 @@ on since, so a token can delete itself and then revoke what it had obtained.
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TypeVar
 
 from msgspec import Struct
 
@@ -20,8 +19,6 @@ from ..catalog.conditions import AnyTable, unchanged
 from ..catalog.state import State
 from ..errors import Outdated, RetryLater
 from .audit_context import clear_audited_command
-
-T = TypeVar("T")
 
 ATTEMPTS_MAX = 100
 """An attempt fails only because another write has succeeded, so this many can contend for one row."""
@@ -37,7 +34,7 @@ class Attempt(Struct):
 ATTEMPT: ContextVar[Attempt | None] = ContextVar("attempt", default=None)
 
 
-async def run_attempts(view: Callable[[], State], work: Callable[[], Awaitable[T]]) -> T:
+async def run_attempts[T](view: Callable[[], State], work: Callable[[], Awaitable[T]]) -> T:
     """Runs `work` until none of its commands is outdated. Raises RetryLater, and the errors of `work`."""
     for _ in range(ATTEMPTS_MAX):
         attempt = Attempt(view(), [])

@@ -13,7 +13,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..acl.caller import Caller
 
-AUDIT_TRAIL: "ContextVar[AuditTrail | None]" = ContextVar("audit trail", default=None)
+AUDIT_TRAIL: ContextVar[AuditTrail | None] = ContextVar("audit trail", default=None)
 
 
 class AuditTrail(Struct):

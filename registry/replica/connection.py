@@ -201,7 +201,7 @@ async def dial(
     return connection, opened.result()
 
 
-def on_handshake_message(opened: "asyncio.Future[Any]", message: PeerMessage) -> None:
+def on_handshake_message(opened: asyncio.Future[Any], message: PeerMessage) -> None:
     if opened.done():
         raise PeerRefused("unexpected message during the handshake; run the same version on every server")
     opened.set_result(message)

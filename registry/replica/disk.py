@@ -29,7 +29,7 @@ class File(Protocol):
     def reserve(self, size: int) -> None:
         """Fills the file with zeros up to `size`, so that later appends change no metadata."""
 
-    def start_append(self, data: bytes, done: "Written") -> bool:
+    def start_append(self, data: bytes, done: Written) -> bool:
         """Starts a durable append in the background. Returns False if that is not possible."""
 
     def truncate(self, size: int) -> None: ...

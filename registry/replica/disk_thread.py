@@ -4,20 +4,19 @@ import asyncio
 import threading
 from collections.abc import Callable
 from queue import SimpleQueue
-from typing import Protocol, TypeVar
+from typing import Protocol
 
-T = TypeVar("T")
-Done = Callable[[T | BaseException], None]
+type Done[T] = Callable[[T | BaseException], None]
 """A callback on the event loop. It gets the work's result or exception."""
 
 
 class Runner(Protocol):
     """Runs jobs one at a time, in the order of submission."""
 
-    def submit(self, work: Callable[[], T], done: Done[T]) -> None:
+    def submit[T](self, work: Callable[[], T], done: Done[T]) -> None:
         """Queues the work. `done` is a plain callback, which is faster than a coroutine."""
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         """Runs the work, and returns its result."""
 
     def submit_detached(self, work: Callable[[], object]) -> None:
@@ -40,7 +39,7 @@ class DiskThread:
         while work := self._queue.get():
             work()
 
-    def submit(self, work: Callable[[], T], done: Done[T]) -> None:
+    def submit[T](self, work: Callable[[], T], done: Done[T]) -> None:
         def run_job() -> None:
             try:
                 result: T | BaseException = work()
@@ -50,13 +49,13 @@ class DiskThread:
 
         self._queue.put(run_job)
 
-    def _deliver(self, done: Done[T], result: T | BaseException) -> None:
+    def _deliver[T](self, done: Done[T], result: T | BaseException) -> None:
         try:
             self._loop.call_soon_threadsafe(done, result)
         except RuntimeError:  # the event loop is closed
             return
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         outcome: asyncio.Future[T] = self._loop.create_future()
 
         def done(result: T | BaseException) -> None:
@@ -81,14 +80,14 @@ class DiskThread:
 class InlineRunner:
     """Runs the work at once. A disk in memory never blocks, so it needs no thread."""
 
-    def submit(self, work: Callable[[], T], done: Done[T]) -> None:
+    def submit[T](self, work: Callable[[], T], done: Done[T]) -> None:
         try:
             result: T | BaseException = work()
         except Exception as error:
             result = error
         asyncio.get_running_loop().call_soon(done, result)
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         return work()
 
     def submit_detached(self, work: Callable[[], object]) -> None:

@@ -21,7 +21,7 @@ log = structlog.get_logger(__name__)
 QUEUE_MAX = 16  # the size of the I/O queue; ample, because the log has only one write pending at a time
 
 
-def disk_writer() -> "UringWriter | ThreadWriter | PythonWriter":
+def disk_writer() -> UringWriter | ThreadWriter | PythonWriter:
     try:
         return UringWriter()
     except (ImportError, OSError) as error:  # the kernel lacks or forbids io_uring

@@ -8,7 +8,7 @@ that depend on those writes leave afterwards.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import structlog
 
@@ -36,8 +36,6 @@ from .state_machine import StateMachine
 from .wal import Wal, translate_os_error
 
 log = structlog.get_logger(__name__)
-
-T = TypeVar("T")
 
 
 class DriverEvents(Protocol):
@@ -134,7 +132,7 @@ class Driver:
             self._events.send(reply)
         self._feed_node(self.node.step, message)
 
-    def _feed_node(self, take: Callable[[T], None], what: T) -> None:
+    def _feed_node[T](self, take: Callable[[T], None], what: T) -> None:
         if self._paused or self.full or self._closed:
             return
         try:
@@ -265,14 +263,14 @@ class Driver:
         elif len(parts) > 1 or not self._wal.start_append(parts[0], hard_state, on_written):
             append()
 
-    async def run_exclusive(self, work: Callable[[], T]) -> T:
+    async def run_exclusive[T](self, work: Callable[[], T]) -> T:
         """Runs `work` on the log's thread while no write is under way."""
         outcome: asyncio.Future[T] = self._loop.create_future()
         self._exclusive_jobs.append((work, outcome))
         self._start_next_write()
         return await outcome
 
-    def _start_exclusive(self, work: Callable[[], Any], outcome: "asyncio.Future[Any]") -> None:
+    def _start_exclusive(self, work: Callable[[], Any], outcome: asyncio.Future[Any]) -> None:
         self._writing = True
 
         def done(result: Any) -> None:

@@ -51,7 +51,7 @@ class LeaderRetry:
         while True:
             try:
                 self._tracker.check_available()
-            except (NotReady, DiskFull):
+            except NotReady, DiskFull:
                 if unknown:
                     raise unknown from None
                 raise

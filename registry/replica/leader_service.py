@@ -49,7 +49,7 @@ class LeaderService:
         self._proposals = proposals
         self._ticker = ticker
 
-    def propose(self, command: Command, encoded: bytes) -> "asyncio.Future[CommandResult]":
+    def propose(self, command: Command, encoded: bytes) -> asyncio.Future[CommandResult]:
         """Proposes a command. After Busy, Overloaded, InvalidCommand or DiskFull, nothing was proposed."""
         future, done = future_with_callback()
         self._propose(command, encoded, done)
@@ -68,7 +68,7 @@ class LeaderService:
         self._proposals.add(index, node.term, command, done)
         self._driver.schedule_poll()
 
-    def change_membership(self, request: Request) -> "asyncio.Future[CommandResult]":
+    def change_membership(self, request: Request) -> asyncio.Future[CommandResult]:
         """Carries out a request as far as `member_rules` allows. After Busy, ask again."""
         future, done = future_with_callback()
         self._change_membership(request, done)
@@ -112,7 +112,7 @@ class LeaderService:
             raise Busy(f"server {change.id} has to be dropped first; retry in a moment")
         self._proposals.add(index, node.term, None, done)
 
-    def read(self, consistent: bool) -> "asyncio.Future[CommandResult]":
+    def read(self, consistent: bool) -> asyncio.Future[CommandResult]:
         """Returns a future for the log index that must be applied before a linearizable read."""
         future, done = future_with_callback()
         self._read(consistent, done)
@@ -135,7 +135,7 @@ class LeaderService:
             raise
         self._driver.schedule_poll()
 
-    def transfer(self, to: str) -> "asyncio.Future[CommandResult]":
+    def transfer(self, to: str) -> asyncio.Future[CommandResult]:
         """Starts a leadership transfer. The result's value is the successor's id.
 
         A retry that reaches the successor itself succeeds at once.

@@ -166,7 +166,7 @@ class Listener:
             log.warning("rejected an incoming Raft connection", address=address, error=reason)
 
     async def _handshake(
-        self, connection: Connection, accepted: socket.socket, opened: "asyncio.Future[Any]"
+        self, connection: Connection, accepted: socket.socket, opened: asyncio.Future[Any]
     ) -> pb.Opening | None:
         """Completes TLS, and returns the caller's first message, or None if the caller disconnected before
         sending it. Raises PeerRefused, OSError."""

@@ -67,7 +67,7 @@ class Proposals:
             self._drained.set_result(None)
 
 
-def future_with_callback() -> "tuple[asyncio.Future[CommandResult], Done]":
+def future_with_callback() -> tuple[asyncio.Future[CommandResult], Done]:
     """Returns a future, and a callback that resolves it unless it was cancelled."""
     future: asyncio.Future[CommandResult] = asyncio.get_running_loop().create_future()
 

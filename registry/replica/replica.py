@@ -412,7 +412,7 @@ class Replica:
         try:
             node.transfer()
             self._driver.schedule_poll()
-        except (NotReady, ChangeRefused):
+        except NotReady, ChangeRefused:
             return
         await self.wait_for_leader_change(CLOSE_S)
 

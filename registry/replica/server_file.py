@@ -27,7 +27,7 @@ class ServerFile:
     server_id: str
     cluster_id: str = ""
 
-    def with_cluster_id(self, cluster_id: str) -> "ServerFile":
+    def with_cluster_id(self, cluster_id: str) -> ServerFile:
         return replace(self, cluster_id=cluster_id)
 
     def save(self, directory: Path) -> None:

@@ -2,14 +2,11 @@
 
 import asyncio
 from collections.abc import Generator
-from typing import TypeVar
 
 from weft.kernel.gc_schedule import freeze
 
-T = TypeVar("T")
 
-
-async def run_in_slices(steps: Generator[None, None, T], slice_s: float, *, lasting: bool = True) -> T:
+async def run_in_slices[T](steps: Generator[None, None, T], slice_s: float, *, lasting: bool = True) -> T:
     """Runs the generator, yields to the event loop every `slice_s`, and returns the generator's result.
 
     `lasting` freezes the new objects, so that the garbage collector never walks them.

@@ -3,7 +3,6 @@
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from weft.kernel.errors import DataDirProblem, EnvironmentProblem
 from weft.kernel.files import write_private
@@ -18,8 +17,6 @@ from .server_file import ServerFile, load, new_server_id
 from .snapshots import write_meta
 from .wal import Recovered, Wal
 
-T = TypeVar("T")
-
 _DIVERGED = "DIVERGED"
 
 
@@ -33,11 +30,11 @@ class ServerStore:
         self._writer: UringWriter | ThreadWriter | PythonWriter | None = None
 
     @classmethod
-    def in_memory(cls) -> "ServerStore":
+    def in_memory(cls) -> ServerStore:
         return cls(Wal(MemoryDisk()), ServerFile(new_server_id(os.urandom)), None)
 
     @classmethod
-    def open(cls, path: Path) -> "ServerStore":
+    def open(cls, path: Path) -> ServerStore:
         """Locks the directory. Raises DataDirProblem."""
         directory = DataDir.open(path)
         try:
@@ -139,7 +136,7 @@ class ServerStore:
             self._directory.close()
 
 
-def _translate_errors(path: Path, work: Callable[[], T]) -> T:
+def _translate_errors[T](path: Path, work: Callable[[], T]) -> T:
     try:
         return work()
     except LogCorrupt as error:

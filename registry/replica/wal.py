@@ -13,7 +13,6 @@ import os
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import TypeVar
 
 from weft.kernel.errors import InvariantBroken
 
@@ -35,8 +34,6 @@ from .records import (
     read_record,
 )
 from .snapshots import SnapshotWriter, read_meta, read_snapshot
-
-T = TypeVar("T")
 
 _SEGMENT = "log-"
 _SNAPSHOT = "snapshot-"
@@ -237,13 +234,13 @@ class Wal:
             file.sync()
         self._open = _OpenSegment(file, name, whole)
 
-    def _parse_checked(self, name: str, read: Callable[[bytes], T], data: bytes) -> T:
+    def _parse_checked[T](self, name: str, read: Callable[[bytes], T], data: bytes) -> T:
         try:
             return read(data)
         except Corruption as damage:
             raise self._corruption_error(name, damage.offset, damage.what) from None
 
-    def _iter_checked(self, name: str, parts: Iterator[T]) -> Iterator[T]:
+    def _iter_checked[T](self, name: str, parts: Iterator[T]) -> Iterator[T]:
         try:
             yield from parts
         except Corruption as damage:

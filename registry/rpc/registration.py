@@ -1,7 +1,7 @@
 """weft.registration.v1: registration over gRPC, with the model and the checks of the HTTP API."""
 
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from multidict import CIMultiDict
@@ -27,7 +27,6 @@ from .interceptor import grpc_peer_address
 from .respond import abort
 
 Context = grpc.aio.ServicerContext[Any, Any]
-T = TypeVar("T")
 
 
 class Registration(registration_pb2_grpc.RegistrationServicer):
@@ -61,7 +60,7 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
             trail.record_caller(caller)
         return caller
 
-    async def _write(self, context: Context, work: Callable[[Caller], Awaitable[T]]) -> T:
+    async def _write[T](self, context: Context, work: Callable[[Caller], Awaitable[T]]) -> T:
         """Runs `work` under the rights of the call's token, and aborts the call with its errors."""
 
         async def attempt() -> T:

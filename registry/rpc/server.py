@@ -116,7 +116,7 @@ def _bind(
         ).at_port(port, error) from error
 
 
-def _mesh_handlers(mesh: Mesh) -> "grpc.GenericRpcHandler[Any, Any]":
+def _mesh_handlers(mesh: Mesh) -> grpc.GenericRpcHandler[Any, Any]:
     """The same handlers as the generated code's, except that Subscribe uses DeltaEncoder."""
     return grpc.method_handlers_generic_handler(
         mesh_pb2.DESCRIPTOR.services_by_name["Mesh"].full_name,

@@ -60,7 +60,7 @@ class Context:
         self._gaps: set[Gap] = set()
         self.port = ""  # the port that `proxy` and `intentions` describe; "" is the default port
 
-    def port_contexts(self) -> list["Context"]:
+    def port_contexts(self) -> list[Context]:
         """Returns this context, for calls that name no port, and a copy for each named port.
 
         All share one record of unsupported settings. The default port is served both with and without its

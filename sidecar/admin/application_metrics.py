@@ -114,5 +114,5 @@ def _unpack(body: bytes) -> bytes:
     try:
         with gzip.GzipFile(fileobj=io.BytesIO(body)) as file:
             return file.read(PAGE_BYTES_MAX + 1)
-    except (gzip.BadGzipFile, EOFError, zlib.error):
+    except gzip.BadGzipFile, EOFError, zlib.error:
         raise ScrapeFailed("the application's page is not valid gzip") from None

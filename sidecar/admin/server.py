@@ -112,14 +112,14 @@ class Admin:
                     await self._stream_feed(exchange, reader, writer)
         except TimeoutError:
             writer.transport.abort()  # frees the buffered response, which the client is not reading
-        except (asyncio.IncompleteReadError, asyncio.LimitOverrunError, ConnectionError):
+        except asyncio.IncompleteReadError, asyncio.LimitOverrunError, ConnectionError:
             pass  # the client left or did not speak HTTP
         finally:
             self._open -= 1
             writer.close()
 
     async def _stream_feed(
-        self, exchange: "_Exchange", reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self, exchange: _Exchange, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         assert exchange.feed is not None
         try:

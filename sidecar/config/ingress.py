@@ -113,7 +113,7 @@ class IngressPort:
     cleaned: frozenset[bytes] = frozenset()  # the headers that no visitor of a TCP port may write
     acme_thumbprints: Mapping[str, str] = field(default_factory=dict)  # by host
     # The gateway's HTTPS ports, if a trusted proxy may end TLS and send their requests to this plain port.
-    https_ports: tuple["IngressPort", ...] = ()
+    https_ports: tuple[IngressPort, ...] = ()
     # The listeners of the gateway's other HTTP ports, with each port's own guards. A rewrite may lead there.
     neighbours: tuple[tuple[Guards, tuple[IngressListener, ...]], ...] = ()
 

@@ -93,7 +93,7 @@ class Inbound:
     port_requests_max: int = 0  # this port's own slots
     port: str = ""  # the name of the application's port, if it has one
     plaintext: Address | None = None  # where callers without a certificate get in; None: nowhere
-    other_ports: Mapping[str, "Inbound"] = field(default_factory=dict)  # of the default port, by name
+    other_ports: Mapping[str, Inbound] = field(default_factory=dict)  # of the default port, by name
 
     @property
     def limits_requests(self) -> bool:
@@ -103,7 +103,7 @@ class Inbound:
             for inbound in (self, *self.other_ports.values())
         )
 
-    def for_port(self, port: str) -> "Inbound | None":
+    def for_port(self, port: str) -> Inbound | None:
         return self if port in ("", self.port) else self.other_ports.get(port)
 
 
@@ -152,7 +152,7 @@ class Role:
 
     __slots__ = ()
 
-    def per_worker(self, workers: int) -> "Role":
+    def per_worker(self, workers: int) -> Role:
         return self
 
 

@@ -100,7 +100,7 @@ class LoadReporter:
                 if self._stream:
                     await self._stream.finish()
 
-    def _make_handler(self, stream: "_Stream") -> Handler:
+    def _make_handler(self, stream: _Stream) -> Handler:
         def handle(request: ObservationRequest) -> None:
             if not self._stream and time.monotonic() - self._disconnected_at > GAP_MAX_S:
                 self._meter.discard_counts()

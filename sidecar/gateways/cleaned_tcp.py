@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 class CleanedTcpDownstream(TcpDownstream):
     __slots__ = ("_cleaner",)
 
-    def __init__(self, outbox: Outbox, manager: "IngressManager") -> None:
+    def __init__(self, outbox: Outbox, manager: IngressManager) -> None:
         super().__init__(outbox, manager)
         self._cleaner = TunnelCleaner(b"", lambda: manager.port.cleaned, manager.header_list_max)
 

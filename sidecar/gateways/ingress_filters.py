@@ -52,7 +52,7 @@ class IngressFilters:
 
     def __init__(
         self,
-        manager: "IngressManager",
+        manager: IngressManager,
         head: Head,
         routed: Routed,
         plans: Sequence[Plan],

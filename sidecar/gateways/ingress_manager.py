@@ -55,7 +55,7 @@ class IngressManager(ConnectionManager):
     direction = Direction.INBOUND
     peer_kind = "outside"
 
-    def __init__(self, engine: "IngressEngine", port: IngressPort) -> None:
+    def __init__(self, engine: IngressEngine, port: IngressPort) -> None:
         super().__init__(engine.outbox, engine.app, engine.telemetry)
         self.engine = engine
         self.port = port
@@ -216,7 +216,9 @@ class IngressManager(ConnectionManager):
 
         A plan for TCP holds the client's port, and a plan with a client's certificate must never be shared.
         """
-        return None if self.port.is_tcp or _certificate_of(conn) else (source_ip(conn), type(conn))
+        if self.port.is_tcp or _certificate_of(conn):
+            return None
+        return source_ip(conn), type(conn)  # type: ignore[return-value]  # mypy finds no hash of a class
 
     def build_plan(self, conn: Downstream, head: Head) -> Plan:
         """Builds the cached plan for handling all requests with the stable header fields `head`.

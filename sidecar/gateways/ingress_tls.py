@@ -87,7 +87,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
     _tls: ssl.SSLObject
     client: ClientCertificate | None = None
 
-    def __init__(self, contexts: Contexts, manager: "IngressManager") -> None:
+    def __init__(self, contexts: Contexts, manager: IngressManager) -> None:
         self._manager = manager
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()

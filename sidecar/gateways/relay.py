@@ -86,7 +86,7 @@ class _RelaySocket(asyncio.Protocol):
 class _Attempt(_RelaySocket):
     """A connection attempt to one next hop. Its answer counts as late after `due_at`."""
 
-    def __init__(self, relay: "Relay", address: Address, router: "SniRouter") -> None:
+    def __init__(self, relay: Relay, address: Address, router: SniRouter) -> None:
         self.address = address
         self._relay = relay
         self.connected = False
@@ -96,7 +96,7 @@ class _Attempt(_RelaySocket):
     async def _dial(self) -> None:
         try:
             await dialling.create_connection(lambda: self, self.address.host, self.address.port)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             self._relay.on_hop_failed(self)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -129,7 +129,7 @@ class _Attempt(_RelaySocket):
 class Relay(_RelaySocket):
     """A caller's connection to the gateway. `name` (its SNI) and `destination` are "" until it is routed."""
 
-    def __init__(self, router: "SniRouter") -> None:
+    def __init__(self, router: SniRouter) -> None:
         self.name = ""
         self.destination = ""
         self.hello = bytearray()

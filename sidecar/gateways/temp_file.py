@@ -10,13 +10,11 @@ import os
 import tempfile
 from collections.abc import Callable
 from contextlib import suppress
-from typing import IO, TypeVar
+from typing import IO
 
 from weft.host.linux import RWF_NOWAIT
 from weft.kernel.blocking import Threads
 from weft.kernel.troubles import TROUBLES, Part
-
-T = TypeVar("T")
 
 PAGE_BYTES = 32 * 1024  # half a stream's window, so a sender can always fill one more page
 DIRECTORY = "/var/tmp"  # unless TMPDIR is set; /tmp is often memory
@@ -48,7 +46,7 @@ class TempFile:
         """Whether the disk has fallen so far behind that `write` must wait."""
         return len(self._unwritten) >= UNWRITTEN_PAGES_MAX and not self._failure
 
-    def write(self, data: bytes) -> "Page":
+    def write(self, data: bytes) -> Page:
         """Queues one page of PAGE_BYTES for writing, and returns its handle.
 
         The caller must check `free_pages` and `is_busy` first. Raises OSError for as long as earlier pages
@@ -108,7 +106,7 @@ class TempFile:
         assert file is not None
         return self._in_thread(lambda _: os.pread(file.fileno(), PAGE_BYTES, number * PAGE_BYTES))
 
-    def _in_thread(self, work: Callable[[str], T]) -> asyncio.Future[T]:
+    def _in_thread[T](self, work: Callable[[str], T]) -> asyncio.Future[T]:
         directory = os.environ.get("TMPDIR") or DIRECTORY
 
         def watched() -> T:

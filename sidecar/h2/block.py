@@ -91,7 +91,7 @@ class Head:
         values = [value for field, value in self.fields if field == name]
         return (b"; " if name == b"cookie" else b", ").join(values) if values else None
 
-    def copy_with(self, fields: tuple[Field, ...], path: bytes) -> "Head":
+    def copy_with(self, fields: tuple[Field, ...], path: bytes) -> Head:
         """Returns a copy of a request's head with `fields` added, and `path` appended to its path.
 
         `fields` must already be valid. The cached routing plan is not copied.
@@ -165,7 +165,7 @@ class Extra:
             if role == TRACEPARENT:
                 self.traceparent = value if self.traceparent is None else b""
 
-    def with_wire(self, wire: bytes) -> "Extra":
+    def with_wire(self, wire: bytes) -> Extra:
         extra = Extra()
         extra.wire = wire
         extra.path = self.path
@@ -176,14 +176,14 @@ class Extra:
         extra.traceparent = self.traceparent
         return extra
 
-    def with_literals(self, literals: Iterable[Literal]) -> "Extra":
+    def with_literals(self, literals: Iterable[Literal]) -> Extra:
         return self.with_wire(b"".join([literal.to_hpack() for literal in literals]))
 
-    def with_never_indexed(self, fields: Iterable[Field]) -> "Extra":
+    def with_never_indexed(self, fields: Iterable[Field]) -> Extra:
         added = [b"\x10" + encode_raw(name) + encode_raw(value) for name, value in fields]
         return self.with_wire(self.wire + b"".join(added))
 
-    def without(self, is_dropped: Callable[[bytes], bool]) -> "Extra":
+    def without(self, is_dropped: Callable[[bytes], bool]) -> Extra:
         wire = self.wire
         parts = []
         at = 0

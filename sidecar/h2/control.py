@@ -49,7 +49,7 @@ def _fault(code: ErrorCode, reason: str) -> ConnectionFault:
 # --- opening -----------------------------------------------------------------------------------------
 
 
-def open_connection(conn: "Connection", *, mesh: bool, streams_max: int = settings.STREAMS_MAX) -> None:
+def open_connection(conn: Connection, *, mesh: bool, streams_max: int = settings.STREAMS_MAX) -> None:
     """Sends our preface: SETTINGS, and the whole connection window at once (RFC 9113 section 3.4)."""
     preface = PREFACE if conn.is_client else b""
     increment = settings.CONNECTION_WINDOW_BYTES - settings.STREAM_WINDOW_BYTES
@@ -61,7 +61,7 @@ def open_connection(conn: "Connection", *, mesh: bool, streams_max: int = settin
     probes.record_sent(conn)
 
 
-def check_preface(conn: "Connection", data: bytes) -> int:
+def check_preface(conn: Connection, data: bytes) -> int:
     """Checks the peer's preface. Returns the offset of the first frame, or -1 if more bytes are needed.
 
     Raises ConnectionFault if the peer speaks another protocol, such as HTTP/1.1.
@@ -96,7 +96,7 @@ class PartialBlock:
         self.age_s = 0
 
 
-def on_headers(conn: "Connection", flags: int, sid: int, payload: bytes) -> PartialBlock | None:
+def on_headers(conn: Connection, flags: int, sid: int, payload: bytes) -> PartialBlock | None:
     """Handles a HEADERS frame that has padding or priority, or lacks END_HEADERS (RFC 9113 section 6.2)."""
     if not sid:
         raise _fault(ErrorCode.PROTOCOL_ERROR, "HEADERS frame is not allowed on stream 0")
@@ -121,9 +121,7 @@ def on_headers(conn: "Connection", flags: int, sid: int, payload: bytes) -> Part
     return conn.partial
 
 
-def on_continuation(
-    conn: "Connection", kind: int, flags: int, sid: int, payload: bytes
-) -> PartialBlock | None:
+def on_continuation(conn: Connection, kind: int, flags: int, sid: int, payload: bytes) -> PartialBlock | None:
     """Handles a CONTINUATION, or any frame that interrupts a header block (RFC 9113 section 6.10)."""
     partial = conn.partial
     if partial is None or kind != CONTINUATION or sid != partial.sid:
@@ -144,12 +142,12 @@ def on_continuation(
 # --- unusual or invalid DATA -------------------------------------------------------------------------
 
 
-def is_idle_stream(conn: "Connection", sid: int) -> bool:
+def is_idle_stream(conn: Connection, sid: int) -> bool:
     ours = bool(sid & 1) == conn.is_client
     return sid >= conn.next_sid if ours else sid > conn.last_sid
 
 
-def on_stray_data(conn: "Connection", sid: int, length: int) -> None:
+def on_stray_data(conn: Connection, sid: int, length: int) -> None:
     """Handles DATA on a stream that is not open. That ends the connection, unless the stream was reset."""
     if not sid or is_idle_stream(conn, sid):
         raise _fault(ErrorCode.PROTOCOL_ERROR, "DATA frame received on an idle stream")
@@ -159,7 +157,7 @@ def on_stray_data(conn: "Connection", sid: int, length: int) -> None:
         count_late_frame(conn, sid)
 
 
-def count_late_frame(conn: "Connection", sid: int) -> None:
+def count_late_frame(conn: Connection, sid: int) -> None:
     """Counts a dataless frame on a closed stream towards the flood limit.
 
     The first few after our reset are exempt, or one caller's cancellations could end a shared connection.
@@ -206,7 +204,7 @@ def refuse_data(stream: Stream) -> None:
 # --- control frames ----------------------------------------------------------------------------------
 
 
-def on_stray_window_update(conn: "Connection", sid: int, increment: int) -> None:
+def on_stray_window_update(conn: Connection, sid: int, increment: int) -> None:
     """Handles a WINDOW_UPDATE that is invalid, or whose stream is not open (RFC 9113 section 6.9)."""
     if not sid:
         raise _fault(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE increment must not be 0")
@@ -220,11 +218,11 @@ def on_stray_window_update(conn: "Connection", sid: int, increment: int) -> None
         conn.on_stream_fault(stream, ErrorCode.FLOW_CONTROL_ERROR, "stream send window exceeds 2^31-1")
 
 
-def _on_bad_window_update(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+def _on_bad_window_update(conn: Connection, flags: int, sid: int, payload: bytes) -> None:
     raise _fault(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE payload must be 4 bytes")
 
 
-def _on_priority(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+def _on_priority(conn: Connection, flags: int, sid: int, payload: bytes) -> None:
     """Validates a PRIORITY frame, and otherwise ignores it as deprecated (RFC 9113 section 5.3.2)."""
     if not sid:
         raise _fault(ErrorCode.PROTOCOL_ERROR, "PRIORITY frame is not allowed on stream 0")
@@ -244,7 +242,7 @@ def _check_dependency(sid: int, priority: bytes) -> None:
         raise _fault(ErrorCode.PROTOCOL_ERROR, "a stream depends on itself")
 
 
-def _on_rst_stream(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+def _on_rst_stream(conn: Connection, flags: int, sid: int, payload: bytes) -> None:
     if len(payload) != 4:
         raise _fault(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM payload must be 4 bytes")
     if not sid or is_idle_stream(conn, sid):
@@ -264,7 +262,7 @@ def _on_rst_stream(conn: "Connection", flags: int, sid: int, payload: bytes) -> 
         conn.flood_guard.count_late_reset(conn.next_sid // 2)
 
 
-def _on_settings(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+def _on_settings(conn: Connection, flags: int, sid: int, payload: bytes) -> None:
     if sid:
         raise _fault(ErrorCode.PROTOCOL_ERROR, "SETTINGS frame with a non-zero stream id")
     if flags & ACK:
@@ -308,7 +306,7 @@ def _on_settings(conn: "Connection", flags: int, sid: int, payload: bytes) -> No
         conn.yield_if_slow()  # a frame of 2,730 settings takes 2 ms with all streams open
 
 
-def _change_stream_windows(conn: "Connection", value: int, highest: int) -> list[Stream]:
+def _change_stream_windows(conn: Connection, value: int, highest: int) -> list[Stream]:
     """Applies a new initial window to open streams, even below zero (RFC 9113 section 6.9.2).
 
     `highest` is the largest value in the frame. Returns the parked streams whose window has grown.
@@ -323,11 +321,11 @@ def _change_stream_windows(conn: "Connection", value: int, highest: int) -> list
     return [stream for stream in conn.streams.values() if stream.parked is not None] if change > 0 else []
 
 
-def _on_push_promise(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+def _on_push_promise(conn: Connection, flags: int, sid: int, payload: bytes) -> None:
     raise _fault(ErrorCode.PROTOCOL_ERROR, "received PUSH_PROMISE, but server push is disabled")
 
 
-def _on_ping(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+def _on_ping(conn: Connection, flags: int, sid: int, payload: bytes) -> None:
     if sid:
         raise _fault(ErrorCode.PROTOCOL_ERROR, "PING frame with a non-zero stream id")
     if len(payload) != frames.PING_BYTES:
@@ -342,7 +340,7 @@ def _on_ping(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
         conn.send_frame(frames.PING, ACK, 0, payload)
 
 
-def _on_goaway(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+def _on_goaway(conn: Connection, flags: int, sid: int, payload: bytes) -> None:
     if sid:
         raise _fault(ErrorCode.PROTOCOL_ERROR, "GOAWAY frame with a non-zero stream id")
     if len(payload) < 8:
@@ -352,7 +350,7 @@ def _on_goaway(conn: "Connection", flags: int, sid: int, payload: bytes) -> None
     conn.on_goaway(last_sid, int.from_bytes(payload[4:8], "big"))
 
 
-def _on_renewal(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+def _on_renewal(conn: Connection, flags: int, sid: int, payload: bytes) -> None:
     """Stores a RENEWAL extension frame, in which a peer sidecar proves its renewed certificate.
 
     Only the latest is kept. The connection's once-a-second checks verify it.
@@ -362,24 +360,24 @@ def _on_renewal(conn: "Connection", flags: int, sid: int, payload: bytes) -> Non
         conn.renewal = payload
 
 
-def _on_report(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+def _on_report(conn: Connection, flags: int, sid: int, payload: bytes) -> None:
     conn.flood_guard.count_empty_frame()
     if conn.peer_is_sidecar:
         conn.on_report(payload)
 
 
-def _on_queue(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+def _on_queue(conn: Connection, flags: int, sid: int, payload: bytes) -> None:
     conn.flood_guard.count_queue_frame((conn.next_sid if conn.is_client else conn.last_sid + 1) // 2)
     if conn.peer_is_sidecar:
         conn.on_queue_frame(flags, conn.streams.get(sid))
 
 
-def on_unknown_frame(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+def on_unknown_frame(conn: Connection, flags: int, sid: int, payload: bytes) -> None:
     """Unknown frames are ignored (RFC 9113 section 5.5), but count towards the flood limit."""
     conn.flood_guard.count_empty_frame()
 
 
-HANDLERS: dict[int, Callable[["Connection", int, int, bytes], None]] = {
+HANDLERS: dict[int, Callable[[Connection, int, int, bytes], None]] = {
     frames.PRIORITY: _on_priority,
     frames.RST_STREAM: _on_rst_stream,
     frames.SETTINGS: _on_settings,
@@ -397,7 +395,7 @@ HANDLERS: dict[int, Callable[["Connection", int, int, bytes], None]] = {
 # --- every second ------------------------------------------------------------------------------------
 
 
-def tick(conn: "Connection") -> None:
+def tick(conn: Connection) -> None:
     conn.flood_guard.tick(conn.last_sid // 2, conn.is_yielding and bool(conn.unparsed))
     conn.rtt_probed = False
     conn.silent_s = 0 if conn.received_since_tick or not conn.reading else conn.silent_s + 1

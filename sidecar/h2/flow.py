@@ -45,7 +45,7 @@ def park_frame(stream: Stream, kind: int, value: Any, end: int) -> None:
     queue.append((kind, value, end))
 
 
-def park_body(stream: Stream, body: bytes, end: int, outbox: "Outbox") -> None:
+def park_body(stream: Stream, body: bytes, end: int, outbox: Outbox) -> None:
     """Queues DATA of any length that we have made ourselves."""
     outbox.buffered += len(body)
     while len(body) > FRAME_BYTES_MAX:
@@ -149,7 +149,7 @@ def return_credit(source: Stream, size: int) -> None:
         credit_stream(source)
 
 
-def drop_parked(stream: Stream, outbox: "Outbox") -> None:
+def drop_parked(stream: Stream, outbox: Outbox) -> None:
     if stream.parked is not None:
         outbox.buffered -= stream.parked_bytes
         stream.parked_bytes = 0
@@ -159,7 +159,7 @@ def drop_parked(stream: Stream, outbox: "Outbox") -> None:
             stream.conn.newly_blocked.pop(stream, None)
 
 
-def resume_blocked(conn: "Connection") -> None:
+def resume_blocked(conn: Connection) -> None:
     """Resumes the streams that wait for the connection's window, a frame each in turn. New ones go first."""
     blocked = conn.blocked
     fresh = conn.newly_blocked

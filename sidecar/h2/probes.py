@@ -15,26 +15,26 @@ if TYPE_CHECKING:
 _PROBE = frames.settings({})
 
 
-def send(conn: "Connection") -> None:
+def send(conn: Connection) -> None:
     if conn.probed_at is None:
         conn.send(_PROBE)
         record_sent(conn)
 
 
-def record_sent(conn: "Connection") -> None:
+def record_sent(conn: Connection) -> None:
     conn.probed_at = conn.outbox.clock()
     conn.probed_received = conn.received + conn.unacked_bytes
     conn.probed_written = conn.written + sum(map(len, conn.out))
 
 
-def measure_rtt(conn: "Connection") -> None:
+def measure_rtt(conn: Connection) -> None:
     """Probes a busy connection at most once a second, to keep its round-trip time current."""
     if not conn.rtt_probed:
         conn.rtt_probed = True
         send(conn)
 
 
-def on_ack(conn: "Connection") -> None:
+def on_ack(conn: Connection) -> None:
     """Updates the round-trip time from a probe's ack. An ack delayed by DATA never raises the estimate."""
     if conn.probed_at is None:
         conn.flood_guard.count_empty_frame()
@@ -49,7 +49,7 @@ def on_ack(conn: "Connection") -> None:
         close_after_ack(conn, conn.probed_written)
 
 
-def close_after_ack(conn: "Connection", read: int = 0) -> None:
+def close_after_ack(conn: Connection, read: int = 0) -> None:
     """Closes once the peer has read our output. `read` is how many bytes it has confirmed so far.
 
     The peer sends WINDOW_UPDATEs while it reads. A closed socket would answer them with a TCP reset, and drop

@@ -43,7 +43,7 @@ ON_DISK: Final = -1
 class Buffer(Protocol):
     """A hook that can buffer a request's or response's body, so that a slow receiver delays no sender."""
 
-    def on_parked(self, source: "Stream") -> None:
+    def on_parked(self, source: Stream) -> None:
         """Called when a frame from `source` was queued on the paired stream instead of being sent.
 
         It may end or redirect the request.
@@ -58,15 +58,15 @@ class Stream:
         "transcode", "unacked_bytes", "window",
     )  # fmt: skip
 
-    buffer: "Buffer | None"  # only on the caller's stream; it serves both directions
-    conn: "Connection"
-    peer: "Stream"
-    parked: "deque[Parked] | None"
+    buffer: Buffer | None  # only on the caller's stream; it serves both directions
+    conn: Connection
+    peer: Stream
+    parked: deque[Parked] | None
     replay: list[bytes] | None
     transcode: Callable[[bytes, int], bytes] | None  # translates each received piece; may raise ValueError
     last_data_at: float  # when the last DATA came; set only if the message declares a length
 
-    def __init__(self, conn: "Connection", sid: int, window: int) -> None:
+    def __init__(self, conn: Connection, sid: int, window: int) -> None:
         self.conn = conn
         self.sid = sid
         self.state = 0
@@ -90,7 +90,7 @@ class Stream:
         return self.credited - self.recv_window
 
 
-def no_connection() -> "Connection":
+def no_connection() -> Connection:
     """Returns None, typed as a Connection, for a stream that waits for one. Such a stream never writes."""
     return None  # type: ignore[return-value]
 

@@ -90,7 +90,7 @@ def _autotune_window(stream: Stream, passed: int) -> int:
     return increment
 
 
-def credit_connection(conn: "Connection") -> None:
+def credit_connection(conn: Connection) -> None:
     """Sends the connection's WINDOW_UPDATE for all received bytes, even those still buffered.
 
     Growing this window costs no memory, because the stream windows limit the buffers.
@@ -110,6 +110,6 @@ def credit_connection(conn: "Connection") -> None:
         conn.send(window_update(0, increment))
 
 
-def release_ended_streams(outbox: "Outbox") -> None:
+def release_ended_streams(outbox: Outbox) -> None:
     for stream in [grown_stream for grown_stream in outbox.growths if grown_stream.state & RECV_DONE]:
         outbox.window_growth -= outbox.growths.pop(stream).extra

@@ -50,7 +50,7 @@ def read_trailers(raw: bytes) -> Fields:
 
 
 def _parse_fields(
-    raw: bytes, parser: "type[httptools.HttpRequestParser | httptools.HttpResponseParser]"
+    raw: bytes, parser: type[httptools.HttpRequestParser | httptools.HttpResponseParser]
 ) -> Fields:
     sink = _Sink()
     try:

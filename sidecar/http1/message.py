@@ -25,7 +25,7 @@ class Message(Block):
         self.hop_by_hop: frozenset[bytes] | None = None  # fields that Connection declares hop-by-hop
         self.passes_length = False  # the content-length in `extra` is forwarded
 
-    def with_extra(self, extra: Extra) -> "Message":
+    def with_extra(self, extra: Extra) -> Message:
         twin = Message(self.head, extra, self.version)
         twin.method = self.method
         twin.length = self.length

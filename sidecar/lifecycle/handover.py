@@ -211,7 +211,7 @@ def connect(state_dir: Path) -> socket.socket | None:
     predecessor.settimeout(REPLY_TIMEOUT_S)
     try:
         predecessor.connect(str(state_dir / NAME))
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         predecessor.close()
         return None
     except OSError as error:

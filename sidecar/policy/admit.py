@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from enum import Enum
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from weft.proxy_rules.headers import CALLER, header_spellings
 
@@ -14,8 +14,6 @@ from .match import Matcher
 from .normalize import has_underscore, normalize_head, path_variants
 from .paths import AmbiguousPath
 from .permissions import RequestVerdict, matches_on_path
-
-T = TypeVar("T")
 
 
 class RefusalKind(Enum):
@@ -104,6 +102,6 @@ def depends_on_path(admission: Admission) -> bool:
     return admission.ext_authz is not None or any(map(matches_on_path, matches))
 
 
-def matching_rules(rules: Iterable[tuple[T, Matcher]], head: Head, source: str) -> Sequence[T]:
+def matching_rules[T](rules: Iterable[tuple[T, Matcher]], head: Head, source: str) -> Sequence[T]:
     heads = path_variants(head)
     return [rule for rule, matcher in rules if any(matcher.matches(variant, source) for variant in heads)]

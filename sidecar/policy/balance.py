@@ -3,7 +3,7 @@
 
 from collections.abc import Callable, Sequence
 from math import gcd
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from .instance_health import InstanceHealth
 
@@ -20,10 +20,7 @@ class EndpointLike(Protocol):
     weight: int
 
 
-E = TypeVar("E", bound=EndpointLike)
-
-
-def least_request(endpoints: Sequence[E], random: Callable[[], float]) -> E:
+def least_request[E: EndpointLike](endpoints: Sequence[E], random: Callable[[], float]) -> E:
     """The less loaded of two instances chosen at random ("power of two choices", Mitzenmacher 2001).
 
     If the score has lowered the winner's weight, both may be bad, so it is compared with a few more.
@@ -43,7 +40,7 @@ def least_request(endpoints: Sequence[E], random: Callable[[], float]) -> E:
     return best
 
 
-def less_loaded(one: E, other: E, random: Callable[[], float]) -> E:
+def less_loaded[E: EndpointLike](one: E, other: E, random: Callable[[], float]) -> E:
     """Returns the instance with fewer open requests for its weight, as configured and as scored."""
     health = one.health
     other_health = other.health
@@ -69,7 +66,7 @@ class RoundRobin:
         self._turns: list[int] = []
         self._next = 0
 
-    def pick(self, endpoints: Sequence[E]) -> E:
+    def pick[E: EndpointLike](self, endpoints: Sequence[E]) -> E:
         """The endpoint whose turn it is. `endpoints` must not be empty."""
         turns = self._turns
         if self._planned_for is not endpoints:

@@ -8,7 +8,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from functools import partial, reduce
 from itertools import accumulate
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from weft.proxy_rules.targets import RING_POINTS_MAX
 
@@ -24,16 +24,13 @@ class BalancedHost(HashedHost, Protocol):
     weight: int
 
 
-E = TypeVar("E", bound=BalancedHost)
-
-
 class Balancer(Protocol):
     """Picks the instance for a request.
     The pool calls `rebuild` when its live instances change, and passes the same non-empty list to `pick`."""
 
     def rebuild(self, live: Sequence[BalancedHost]) -> None: ...
 
-    def pick(self, live: Sequence[E], key: int | None) -> E: ...
+    def pick[E: BalancedHost](self, live: Sequence[E], key: int | None) -> E: ...
 
 
 class Policy(NamedTuple):
@@ -84,7 +81,7 @@ class RoundRobinBalancer:
     def rebuild(self, live: Sequence[BalancedHost]) -> None:
         pass  # RoundRobin builds its schedule on the first pick
 
-    def pick(self, live: Sequence[E], key: int | None) -> E:
+    def pick[E: BalancedHost](self, live: Sequence[E], key: int | None) -> E:
         return self._turns.pick(live)
 
 
@@ -96,7 +93,7 @@ class RandomBalancer:
     def rebuild(self, live: Sequence[BalancedHost]) -> None:
         self._bounds = list(accumulate(host.weight for host in live))
 
-    def pick(self, live: Sequence[E], key: int | None) -> E:
+    def pick[E: BalancedHost](self, live: Sequence[E], key: int | None) -> E:
         point = self._random() * self._bounds[-1]
         return live[min(bisect_left(self._bounds, point), len(live) - 1)]
 
@@ -111,7 +108,7 @@ class LeastRequestBalancer:
     def rebuild(self, live: Sequence[BalancedHost]) -> None:
         pass
 
-    def pick(self, live: Sequence[E], key: int | None) -> E:
+    def pick[E: BalancedHost](self, live: Sequence[E], key: int | None) -> E:
         count = len(live)
         first = int(self._random() * count)  # a random start, because the first candidate wins a tie
         if count <= self.settings:

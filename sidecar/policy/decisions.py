@@ -6,15 +6,12 @@ only repeats the checks, in their order, and a path or a token that nobody has s
 """
 
 from collections.abc import Callable, Hashable
-from typing import Generic, TypeVar
 
 from ..h2.block import NO_EXTRA, Extra, Field, Head
 from ..h2.decoder import HEAD_BYTES_MAX
 from .match import Matcher
 from .tokens import KeySet
 
-T = TypeVar("T")
-Result = TypeVar("Result", bound=Hashable)
 Check = Callable[["RequestValues"], Hashable]
 EDGES_MAX = 16_384  # of all trees of one port; a full cache is emptied
 _NO_NAMES = frozenset[bytes]()
@@ -43,7 +40,7 @@ class RequestValues:
         self.lacking: tuple[KeySet, ...] = ()  # the request is refused, but newer keys might admit it
         self.keeps_path = True  # otherwise only the query stays
 
-    def check(self, check: Callable[["RequestValues"], Result]) -> Result:
+    def check[Result: Hashable](self, check: Callable[[RequestValues], Result]) -> Result:
         """Runs the test `check` on this request, records it for `DecisionCache`, and returns its result.
 
         The cache will run it for other requests, so it must capture no value of this one.
@@ -84,7 +81,7 @@ class _Branch:
         self.check = check
 
 
-class DecisionCache(Generic[T]):
+class DecisionCache[T]:
     """Caches the routing decisions of one ingress port.
 
     Each `Head` has a decision tree, which branches on the result of each test of per-request values.

@@ -85,7 +85,7 @@ class Allowed(NamedTuple):
         """
         return Block(block.head, edit_extra(block.extra, self.drops_header, self.fields))
 
-    def merge(self, later: "Allowed") -> "Allowed":
+    def merge(self, later: Allowed) -> Allowed:
         fields = later.filter_headers(self.fields) + later.fields
         return Allowed(self.by + later.by, self.dropped | later.dropped, fields, self.target + later.target)
 
@@ -192,11 +192,11 @@ def parse_grpc_response(check: ExtAuthz, asked: Head, body: bytes) -> CheckResul
             status = denied.status.code if 200 <= denied.status.code < 600 else 403
             return Response(status, _valid_headers(map(_parse_header, denied.headers)), denied.body.encode())
         return _parse_ok_response(check, asked, ok)
-    except (DecodeError, StreamFault):
+    except DecodeError, StreamFault:
         return Failed("its response is malformed")
 
 
-def _parse_ok_response(check: ExtAuthz, asked: Head, ok: "OkHttpResponse") -> Allowed:
+def _parse_ok_response(check: ExtAuthz, asked: Head, ok: OkHttpResponse) -> Allowed:
     """Converts a gRPC authoriser's OK response into edits of the request `asked` and of its response.
 
     It follows Envoy's order: set, append and remove headers, then edit the query. Raises StreamFault if an
@@ -230,7 +230,7 @@ def _parse_ok_response(check: ExtAuthz, asked: Head, ok: "OkHttpResponse") -> Al
     return verdict
 
 
-def _edit_query(target: bytes, ok: "OkHttpResponse") -> bytes:
+def _edit_query(target: bytes, ok: OkHttpResponse) -> bytes:
     """Returns the `:path` value `target` with the query parameters that the authoriser sets and removes.
 
     Names are compared unescaped, so that a client cannot keep its own parameter by escaping the name.
@@ -252,7 +252,7 @@ def _edit_query(target: bytes, ok: "OkHttpResponse") -> bytes:
     return b"?".join((path, b"&".join(kept))) if kept else path
 
 
-def _response_edit(option: "HeaderValueOption", field: Field) -> ResponseEdit:
+def _response_edit(option: HeaderValueOption, field: Field) -> ResponseEdit:
     if option.HasField("append"):
         return ResponseEdit(field, replaces=not option.append.value)
     replaces = option.append_action in (option.OVERWRITE_IF_EXISTS_OR_ADD, option.OVERWRITE_IF_EXISTS)
@@ -263,7 +263,7 @@ def _response_edit(option: "HeaderValueOption", field: Field) -> ResponseEdit:
     )
 
 
-def _parse_header(option: "HeaderValueOption") -> Field:
+def _parse_header(option: HeaderValueOption) -> Field:
     return option.header.key.lower().encode(), (
         option.header.raw_value or option.header.value.encode()
     ).strip()

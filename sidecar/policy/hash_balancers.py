@@ -9,7 +9,7 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from math import ceil, inf
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from .hashing import HASH_BITS, hash64, hash_series
 
@@ -44,9 +44,6 @@ MAGLEV_RING_SIZE = 4096
 class HashedHost(Protocol):
     key: str
     weight: int
-
-
-E = TypeVar("E", bound=HashedHost)
 
 
 class RingShape(NamedTuple):
@@ -121,13 +118,13 @@ class _Ring:
     def _positions_in(self, hosts: Sequence[HashedHost]) -> dict[int, int]:
         return {self._owners[host.key]: position for position, host in enumerate(hosts)}
 
-    def pick(self, live: Sequence[E], key: int) -> E:
+    def pick[E: HashedHost](self, live: Sequence[E], key: int) -> E:
         return self._nearest(live, self._positions, key)
 
-    def pick_among(self, some: Sequence[E], key: int) -> E:
+    def pick_among[E: HashedHost](self, some: Sequence[E], key: int) -> E:
         return self._nearest(some, self._positions_in(some), key)
 
-    def _nearest(self, hosts: Sequence[E], positions: dict[int, int], key: int) -> E:
+    def _nearest[E: HashedHost](self, hosts: Sequence[E], positions: dict[int, int], key: int) -> E:
         """Returns the host with the smallest weighted distance from any of the key's probes.
 
         It walks the ring from each probe until not even the heaviest instance could be nearer. The number of
@@ -175,10 +172,10 @@ class _Table:
     def rebuild(self, live: Sequence[HashedHost]) -> None:
         self._table = _maglev_table(_weights_by_key(live))
 
-    def pick(self, live: Sequence[E], key: int) -> E:
+    def pick[E: HashedHost](self, live: Sequence[E], key: int) -> E:
         return live[self._table[key % MAGLEV_SLOTS]]
 
-    def pick_among(self, some: Sequence[E], key: int) -> E:
+    def pick_among[E: HashedHost](self, some: Sequence[E], key: int) -> E:
         return some[_maglev_table(_weights_by_key(some))[key % MAGLEV_SLOTS]]
 
 
@@ -193,7 +190,7 @@ class HashBalancer:
         self,
         random: Callable[[], float],
         small: _Ring | _Table,
-        large: "_Ring | HashBalancer",
+        large: _Ring | HashBalancer,
         instances: int,
     ) -> None:
         self._random = random
@@ -209,16 +206,16 @@ class HashBalancer:
         if live and self._uses_small:
             self._small.rebuild(live)
 
-    def pick(self, live: Sequence[E], key: int | None) -> E:
+    def pick[E: HashedHost](self, live: Sequence[E], key: int | None) -> E:
         if key is None:
             return live[int(self._random() * len(live))]
         return self._owner_of(key, len(live)).pick(live, key)
 
-    def pick_among(self, some: Sequence[E], key: int) -> E:
+    def pick_among[E: HashedHost](self, some: Sequence[E], key: int) -> E:
         """The instance that would get the key if only `some` of the live ones were left."""
         return self._owner_of(key, len(some)).pick_among(some, key)
 
-    def _owner_of(self, key: int, instances: int) -> "_Ring | _Table | HashBalancer":
+    def _owner_of(self, key: int, instances: int) -> _Ring | _Table | HashBalancer:
         stays = self._uses_small and key % HAND_OVER_STEPS >= instances - self._instances
         return self._small if stays else self._large
 

@@ -44,8 +44,9 @@ class _TokenCheck:
         self._verdicts = VerdictCache(head, authorizer.matcher_reads, partial(_judge_tokens, authorizer))
 
     def __call__(self, values: RequestValues) -> GuardResult:
-        result: GuardResult
-        result, values.lacking = self._verdicts.result_for(Block(self._head, values.extra), values.wall)
+        found = self._verdicts.result_for(Block(self._head, values.extra), values.wall)
+        result: GuardResult = found[0]
+        values.lacking = found[1]
         claims = () if result.refusal else self._verdicts.claims
         if claims and not values.per_user.issuperset(dict(claims)):
             result = result._replace(claims=claims)

@@ -5,7 +5,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from weft.guards.kinds import Authorizer, Guards, client_cert_guards
 from weft.proxy_rules.headers import (
@@ -41,13 +41,12 @@ from .paths import AmbiguousPath, refuse_hidden_segment, slash_variants
 from .permissions import Verifiers, matches_on_path
 from .routing import LEAVES_PREFIX, RouteRule
 
-T = TypeVar("T")
 _Matches = Callable[[Matcher, Head], bool]
 # Matches a host name or IP address with an optional port. Anything else is refused as ambiguous.
 _AUTHORITY = re.compile(rb"([a-z0-9._-]{0,254}|\[[0-9a-f:.]{2,45}\])(?::([0-9]{0,5}))?").fullmatch
 
 
-def build_sni_table(sharing: Sequence[tuple[IngressPort, T]]) -> HostTable[T]:
+def build_sni_table[T](sharing: Sequence[tuple[IngressPort, T]]) -> HostTable[T]:
     """Builds the table that picks by SNI among the ingress ports that share one port number.
 
     A port that terminates TLS also gets the server names that match no port.

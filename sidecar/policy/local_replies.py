@@ -61,7 +61,7 @@ class LocalReply(NamedTuple):
     reset_code: int = NOT_RESET
     fields: tuple[tuple[bytes, bytes], ...] = ()  # extra headers of a non-gRPC response
 
-    def with_detail(self, why: str) -> "LocalReply":
+    def with_detail(self, why: str) -> LocalReply:
         """Appends `why` to the gRPC message. Non-gRPC callers see `why` only for an ambiguous request."""
         detail = ((b"x-weft-detail", why.encode()),) if self.reason == "ambiguous" else ()
         return self._replace(grpc_message=f"{self.grpc_message} ({why})", fields=(*self.fields, *detail))

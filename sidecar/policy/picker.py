@@ -7,7 +7,6 @@ requests, `scoreboard` weighs those, and a balancer picks one. Times are monoton
 from collections.abc import Callable, Collection, Sequence
 from enum import Enum, auto
 from itertools import compress
-from typing import Generic
 
 from weft.protocol.instance_names import ONE_INSTANCE
 from weft.protocol.instance_states import Rank
@@ -24,7 +23,7 @@ from .instance_health import LONG_AGO
 from .instance_wait import InstanceWait
 from .results import Result
 from .scoreboard import Scoreboard
-from .selection import H, Selection, apply_slow_start, select
+from .selection import Host, Selection, apply_slow_start, select
 
 COMPARISON_INTERVAL_S = 1.0  # the least time between two calls that go elsewhere only for a comparison
 ROOM_SCAN_MAX = 16  # so many instances are searched for one with room
@@ -37,7 +36,7 @@ class NoInstance(Enum):
     FAIL = auto()
 
 
-class Picker(Generic[H]):
+class Picker[H: Host]:
     """Calls `on_change` whenever the instances' states, or the choice among them, may have changed."""
 
     def __init__(self, random: Callable[[], float], on_change: Callable[[], None]) -> None:
@@ -285,7 +284,7 @@ class Picker(Generic[H]):
         """A number in [0, 1) that selects the target. It is random, unless the request has a hash."""
         return self.random() if key is None else to_fraction(hash64(b"%d" % key, salt))
 
-    def _failover_in_order(self) -> list["Picker[H]"]:
+    def _failover_in_order(self) -> list[Picker[H]]:
         return sorted(self.failover, key=lambda other: not other.health)
 
     def _pick_failover(self, key: int | None, now: float, failed: H | None = None) -> H | None:
@@ -346,11 +345,11 @@ class Picker(Generic[H]):
         return next((picker.pick_among(hosts, key) for picker, hosts in well + untried if hosts), None)
 
 
-def _has_open_calls(host: H) -> bool:
+def _has_open_calls(host: Host) -> bool:
     return host.active > host.health.idle_streams
 
 
-def has_room(host: H) -> bool:
+def has_room(host: Host) -> bool:
     """Whether an instance may get the requests of a full one.
 
     An instance that fails its calls at once always has room, and must not attract them.

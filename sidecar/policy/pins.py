@@ -4,12 +4,12 @@ Routes, splits and fail-overs pick a target first, as for any call. Then the pin
 """
 
 from collections.abc import Callable, Collection, Mapping
-from typing import Generic, NamedTuple
+from typing import NamedTuple
 
 from weft.protocol.instance_states import Rank, State
 
 from ..config.traffic import Target
-from .selection import H
+from .selection import Host
 
 REMEMBERED_MAX = 4096  # likenesses that a subset has had
 
@@ -22,7 +22,7 @@ class Pin(NamedTuple):
     likeness: int
 
 
-class PinPicker(Generic[H]):
+class PinPicker[H: Host]:
     """Knows the likenesses of one target's instances. `hosts` has the instances, by key."""
 
     def __init__(self, hosts: Mapping[str, H]) -> None:
@@ -78,5 +78,5 @@ class PinPicker(Generic[H]):
         return own
 
 
-def _is_well(host: H) -> bool:
+def _is_well(host: Host) -> bool:
     return host.health.rank is Rank.PREFERRED and not host.is_app_down

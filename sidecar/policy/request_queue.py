@@ -15,7 +15,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 LENGTH_MAX = 4096
 # A request waits for a few times as long as the longest recent one has taken, within these bounds.
@@ -33,11 +33,9 @@ OVERLOAD_WAIT_SHARE = 1 / 8  # of the normal wait
 # After so long, a request that only waits for its caller lends its slot. Slow clients could hold them all.
 LEND_AFTER_S = 0.5
 
-R = TypeVar("R")
-
 
 @dataclass(slots=True, eq=False)
-class _Caller(Generic[R]):
+class _Caller[R]:
     name: str
     used_s: float  # for how long its requests have held slots; only differences between callers matter
     slots: int = 0
@@ -45,7 +43,7 @@ class _Caller(Generic[R]):
 
 
 @dataclass(slots=True)
-class _Entry(Generic[R]):
+class _Entry[R]:
     caller: _Caller[R]
     since: float  # when it began to wait, or to hold its slot
     has_lent: bool = False
@@ -68,7 +66,7 @@ class _Interval:
     lost: int = 0  # ended without an answer, in the queue or in a slot
 
 
-class RequestQueue(Generic[R]):
+class RequestQueue[R]:
     """A request is `add`ed, and either `remove`d while it waits, or `release`d after it has got a slot."""
 
     def __init__(self) -> None:
@@ -241,5 +239,5 @@ class RequestQueue(Generic[R]):
             del self._callers[caller.name]
 
 
-def _share_so_far(caller: _Caller[R]) -> tuple[int, float]:
+def _share_so_far[R](caller: _Caller[R]) -> tuple[int, float]:
     return caller.slots, caller.used_s

@@ -6,7 +6,7 @@ requests ("panic"), because the few would be overloaded.
 """
 
 from collections.abc import Sequence
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from weft.protocol.instance_states import Rank
 
@@ -42,17 +42,14 @@ class Host(Protocol):
     def seems_reachable(self) -> bool: ...
 
 
-H = TypeVar("H", bound=Host)
-
-
-class Selection(NamedTuple, Generic[H]):
+class Selection[H: Host](NamedTuple):
     live: list[H]  # they get the requests
     standby: list[H]  # preferred, but further away
     reserve: list[H]  # avoided; they get a request that has nowhere else to go
     usable_weight: int  # the configured weight that need not fail over
 
 
-def select(hosts: Sequence[H], target: Target, here: Locality, can_fail_over: bool) -> Selection[H]:
+def select[H: Host](hosts: Sequence[H], target: Target, here: Locality, can_fail_over: bool) -> Selection[H]:
     """Sorts `hosts` by their use, and keeps their order.
 
     `here` is our own locality. `can_fail_over` is True if a fail-over target has a preferred instance.
@@ -74,7 +71,7 @@ def select(hosts: Sequence[H], target: Target, here: Locality, can_fail_over: bo
     return Selection(live, [host for host in preferred if id(host) not in taken], avoided, weight)
 
 
-def _nearest(hosts: list[H], here: Locality) -> list[H]:
+def _nearest[H: Host](hosts: list[H], here: Locality) -> list[H]:
     zone = [host for host in hosts if host.locality == here]
     return zone or [host for host in hosts if host.locality.region == here.region] or hosts
 

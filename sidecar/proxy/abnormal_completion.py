@@ -110,7 +110,7 @@ def _add_to_series(series: Series, exchange: Exchange, result: Outcome, seconds:
             series.cancelled_http[name] = series.cancelled_http.get(name, 0) + 1
 
 
-def _method_series(methods: "MethodStats", exchange: Exchange) -> Series:
+def _method_series(methods: MethodStats, exchange: Exchange) -> Series:
     """Returns the metric series for the request's caller and gRPC method.
 
     A caller that the intentions deny altogether cannot create a series for a new method name.

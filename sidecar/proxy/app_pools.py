@@ -131,7 +131,7 @@ async def send_and_read(
             return await reader.readexactly(size)
     except TimeoutError:
         return None
-    except (asyncio.IncompleteReadError, ConnectionError):
+    except asyncio.IncompleteReadError, ConnectionError:
         return b""
     finally:
         writer.close()

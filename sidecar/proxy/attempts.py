@@ -41,7 +41,7 @@ _TIMEOUT = LOCAL_REPLIES[DeadlineExceeded]
 _LOST = LOCAL_REPLIES[UpstreamLost]
 
 
-def _pool_of(exchange: Exchange) -> "Pool":
+def _pool_of(exchange: Exchange) -> Pool:
     return cast("Pool", exchange.plan.pool)
 
 
@@ -74,7 +74,7 @@ class _Attempt:
     def __init__(
         self,
         exchange: Exchange,
-        endpoint: "Endpoint | None",
+        endpoint: Endpoint | None,
         *,
         gone: bool = False,
         link_lost: bool = False,
@@ -127,13 +127,13 @@ def _is_repeated_by_client(exchange: Exchange) -> bool:
     return exchange.plan.grpc and not is_our_mark and is_repetition(exchange.block)
 
 
-def _report_over_budget(pool: "Pool") -> None:
+def _report_over_budget(pool: Pool) -> None:
     pool.series.retries_over_budget += 1
     total = pool.series.retries_over_budget
     log_throttled(pool.telemetry, "retry over budget", pool.name, destination=pool.name, total=total)
 
 
-def _candidate_state(endpoint: "Endpoint | None") -> Candidate:
+def _candidate_state(endpoint: Endpoint | None) -> Candidate:
     if endpoint is None:
         return Candidate.NONE
     return Candidate.FAILING if endpoint.is_failing else Candidate.WELL
@@ -142,7 +142,7 @@ def _candidate_state(endpoint: "Endpoint | None") -> Candidate:
 # --- reports of pools --------------------------------------------------------------------------------
 
 
-def on_connect_failed(exchange: Exchange, endpoint: "Endpoint", detail: str, expects_instance: bool) -> None:
+def on_connect_failed(exchange: Exchange, endpoint: Endpoint, detail: str, expects_instance: bool) -> None:
     pool = endpoint.pool
     kind = FailureKind.CONNECT_FAILED
     failure = Failure(
@@ -151,7 +151,7 @@ def on_connect_failed(exchange: Exchange, endpoint: "Endpoint", detail: str, exp
     _retry_or_fail(exchange, endpoint, failure)
 
 
-def on_wrong_protocol(pool: "Pool", exchange: Exchange, need: str) -> None:
+def on_wrong_protocol(pool: Pool, exchange: Exchange, need: str) -> None:
     reply = failures.wrong_protocol_reply(pool.name, need)
     report_cut(pool.telemetry, reply.reason, destination=pool.name, problem=need)
     _reply_with_body(exchange, reply)
@@ -160,7 +160,7 @@ def on_wrong_protocol(pool: "Pool", exchange: Exchange, need: str) -> None:
 # --- reports of connections --------------------------------------------------------------------------
 
 
-def on_head_too_large(upstream: "Upstream", exchange: Exchange) -> None:
+def on_head_too_large(upstream: Upstream, exchange: Exchange) -> None:
     """Refuses a request whose headers exceed the upstream's limit, with a local reply.
 
     The request is never sent, so it counts as no instance's failure.
@@ -170,7 +170,7 @@ def on_head_too_large(upstream: "Upstream", exchange: Exchange) -> None:
     reply_locally(exchange, LOCAL_REPLIES[HeadersTooLarge].with_detail(limit), setting=setting)
 
 
-def on_reset(upstream: "Upstream", stream: Stream, code: int) -> None:
+def on_reset(upstream: Upstream, stream: Stream, code: int) -> None:
     exchange = cast(Exchange, stream.peer)
     if code == ErrorCode.REFUSED_STREAM and upstream.pool.take_back(upstream, stream):
         return
@@ -186,12 +186,12 @@ def on_reset(upstream: "Upstream", stream: Stream, code: int) -> None:
         _on_stream_failed(upstream, stream, failures.classify_reset(code, exchange.responded), code)
 
 
-def on_goaway(upstream: "Upstream", stream: Stream) -> None:
+def on_goaway(upstream: Upstream, stream: Stream) -> None:
     """Handles a stream that the instance did not process: its id is above the GOAWAY's last stream id."""
     _on_stream_failed(upstream, stream, FailureKind.ABOVE_GOAWAY)
 
 
-def on_connection_lost(upstream: "Upstream", stream: Stream) -> None:
+def on_connection_lost(upstream: Upstream, stream: Stream) -> None:
     kind = _classify_loss(cast(Exchange, stream.peer), upstream.was_idle)
     if kind is FailureKind.STALE:  # the idle connections may be as dead, and the retry needs a sound one
         for idle in upstream.endpoint.all_conns():
@@ -208,7 +208,7 @@ def _classify_loss(exchange: Exchange, was_idle: bool) -> FailureKind:
     )
 
 
-def _on_stream_failed(upstream: "Upstream", stream: Stream, kind: FailureKind, code: int = -1) -> None:
+def _on_stream_failed(upstream: Upstream, stream: Stream, kind: FailureKind, code: int = -1) -> None:
     exchange = cast(Exchange, stream.peer)
     pool = upstream.pool
     if kind is FailureKind.REFUSED_STREAM:  # recorded first, so that the retry sees a resulting ejection
@@ -233,7 +233,7 @@ def _on_stream_failed(upstream: "Upstream", stream: Stream, kind: FailureKind, c
     _retry_or_fail(exchange, upstream.endpoint, failure)
 
 
-def _is_normal_tunnel_end(exchange: Exchange, upstream: "Upstream", kind: FailureKind) -> bool:
+def _is_normal_tunnel_end(exchange: Exchange, upstream: Upstream, kind: FailureKind) -> bool:
     """Whether a reset is the tunnel's normal end. Servers such as PostgreSQL reset when the client quits.
 
     That reset can overtake the caller's END_STREAM, so only the caller's sidecar can judge it.
@@ -247,13 +247,13 @@ def _is_normal_tunnel_end(exchange: Exchange, upstream: "Upstream", kind: Failur
     return is_of_application
 
 
-def on_malformed_response(upstream: "Upstream", exchange: Exchange, detail: str) -> None:
+def on_malformed_response(upstream: Upstream, exchange: Exchange, detail: str) -> None:
     """Handles a response that broke the protocol. The stream has already been reset."""
     upstream.report("malformed_response", problem=detail)
     _retry_or_fail(exchange, upstream.endpoint, Failure(FailureKind.MALFORMED, upstream.pool.name, detail))
 
 
-def retry_on_error(upstream: "Upstream", stream: Stream, error: Block, end: int) -> bool:
+def retry_on_error(upstream: Upstream, stream: Stream, error: Block, end: int) -> bool:
     """Retries the request after an error status, if it may. Returns whether it has taken the request over.
 
     Without a retry policy, that needs the called sidecar's word that a kept-alive connection has broken.
@@ -311,7 +311,7 @@ def on_per_try_timeout(exchange: Exchange) -> None:
 # --- retrying or failing the request -----------------------------------------------------------------
 
 
-def _retry_or_fail(exchange: Exchange, endpoint: "Endpoint | None", failure: Failure) -> None:
+def _retry_or_fail(exchange: Exchange, endpoint: Endpoint | None, failure: Failure) -> None:
     """Carries out the decision of `evaluate_failure`. The exchange is on no connection and in no queue."""
     link_lost = failure.remote and failure.kind is FailureKind.CONNECTION_LOST
     gone = failure.kind is not FailureKind.TIMED_OUT
@@ -440,9 +440,7 @@ def _acquire_retry_budget(exchange: Exchange, request_state: RequestState) -> bo
     return False
 
 
-def start_attempt(
-    exchange: Exchange, request_state: RequestState, endpoint: "Endpoint | None" = None
-) -> None:
+def start_attempt(exchange: Exchange, request_state: RequestState, endpoint: Endpoint | None = None) -> None:
     """Starts the next attempt at `endpoint`. If None, picks an instance, avoiding the last one tried."""
     if request_state.budget_deadline != NEVER and not _acquire_retry_budget(exchange, request_state):
         return

@@ -60,7 +60,7 @@ class Connector:
         "pending_max", "pool", "prologue", "proxy_protocol", "separates_callers", "series", "tasks",
     )  # fmt: skip
 
-    def __init__(self, pool: "Pool", dialer: Dialer, tasks: Tasks) -> None:
+    def __init__(self, pool: Pool, dialer: Dialer, tasks: Tasks) -> None:
         self.pool = pool
         self.outbox = pool.outbox
         self.series = pool.series
@@ -83,7 +83,7 @@ class Connector:
         self.handshaking: set[Upstream] = set()  # connected or about to be, SETTINGS still to come
         self._draining: set[Upstream] = set()
 
-    def set_stream_limit(self, streams_max: int, beside: "Connector | None" = None) -> None:
+    def set_stream_limit(self, streams_max: int, beside: Connector | None = None) -> None:
         """Limits the open streams, together with those of the connector `beside`."""
         self._streams_max = streams_max
         self._sibling = beside

@@ -70,7 +70,7 @@ class Sniffer(asyncio.Protocol):
     `sniffing` holds all waiting sniffers. It needs no limit, as none waits longer than SILENCE_S.
     """
 
-    def __init__(self, choose: Choose, sniffing: "set[Sniffer]") -> None:
+    def __init__(self, choose: Choose, sniffing: set[Sniffer]) -> None:
         self._choose = choose
         self._sniffing = sniffing
         self._data = b""

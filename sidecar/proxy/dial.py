@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from weft.identity.spiffe import SpiffeId
 from weft.identity.svid import UntrustedPeer
@@ -21,10 +20,8 @@ TLS_SHUTDOWN_S = 1.0
 EXPIRED = "the certificate of this sidecar has expired; check that it reaches a server"
 FULL_BACKLOG_PAUSE_S = 0.05
 
-Dialled = TypeVar("Dialled")
 
-
-async def wait_for_backlog(dial: Callable[[], Awaitable[Dialled]]) -> Dialled:
+async def wait_for_backlog[Dialled](dial: Callable[[], Awaitable[Dialled]]) -> Dialled:
     """Returns the result of `dial`, and retries it while the Unix socket's listen backlog is full.
 
     For TCP, the kernel does the retrying. The caller sets the deadline.

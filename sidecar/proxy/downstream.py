@@ -86,7 +86,7 @@ class Downstream(Connection, asyncio.Protocol):
 
     is_client = False
 
-    def __init__(self, outbox: Outbox, manager: "ConnectionManager") -> None:
+    def __init__(self, outbox: Outbox, manager: ConnectionManager) -> None:
         super().__init__(outbox, *self.make_codec(manager))
         self.manager = manager
         self.shared_max = SHARED_STREAMS
@@ -103,7 +103,7 @@ class Downstream(Connection, asyncio.Protocol):
         self.aio: asyncio.Transport | None = None
         self.present_until: float = 0.0
 
-    def make_codec(self, manager: "ConnectionManager") -> tuple[BlockDecoder, BlockEncoder]:
+    def make_codec(self, manager: ConnectionManager) -> tuple[BlockDecoder, BlockEncoder]:
         return Decoder(
             requests=True, promoted=manager.head_fields, header_list_max=manager.header_list_max
         ), Encoder()

@@ -52,7 +52,7 @@ class Tunnel(TcpUpstream):
 
     hello: bytes | None = None  # the client's bytes, buffered until its SNI is known
 
-    def __init__(self, outbox: Outbox, pool: Pool, endpoint: Endpoint, manager: "EgressManager") -> None:
+    def __init__(self, outbox: Outbox, pool: Pool, endpoint: Endpoint, manager: EgressManager) -> None:
         super().__init__(outbox, pool, endpoint)
         self._manager = manager
 
@@ -96,7 +96,7 @@ class EgressManager(ConnectionManager):
         self._configured: Egress | None = None
         self._logged: set[Address] = set()
 
-    def accept(self) -> "asyncio.BaseProtocol":
+    def accept(self) -> asyncio.BaseProtocol:
         conn = Http1Downstream(self.outbox, self)
         conn.allows_connect = True
         return conn

@@ -25,18 +25,18 @@ CALLERS_MAX = 256  # so many calling services get connections of their own; the 
 class Dialer(Protocol):
     """`dial` raises OSError. `verify_peer` raises UntrustedPeer, or returns None if it needs no identity."""
 
-    async def dial(self, address: Address, upstream: "Upstream") -> None: ...
+    async def dial(self, address: Address, upstream: Upstream) -> None: ...
 
-    def verify_peer(self, transport: asyncio.BaseTransport) -> "Peer | None": ...
+    def verify_peer(self, transport: asyncio.BaseTransport) -> Peer | None: ...
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class ConnectionGroup:
     """Interchangeable connections to one instance, and the requests that wait for them."""
 
-    conns: list["Upstream"] = field(default_factory=list)  # connections that take new streams
+    conns: list[Upstream] = field(default_factory=list)  # connections that take new streams
     connecting: bool = False
-    pending: dict["Exchange", None] = field(default_factory=dict)
+    pending: dict[Exchange, None] = field(default_factory=dict)
     dispatch_scheduled: bool = False  # a callback will serve `pending` in the next turn of the loop
 
 
@@ -74,7 +74,7 @@ class Endpoint(SharedGroup):
     locality: Locality = NO_LOCALITY
     sni: str = ""
     service_id: str = ""  # of its application
-    pool: "Pool" = field(init=False)
+    pool: Pool = field(init=False)
 
     @property
     def opened(self) -> int:
@@ -101,10 +101,10 @@ class Endpoint(SharedGroup):
             groups += group, group.overflow
         return groups
 
-    def all_conns(self) -> list["Upstream"]:
+    def all_conns(self) -> list[Upstream]:
         return [upstream for group in self.groups for upstream in group.conns]
 
-    def waiting(self) -> Iterator["Exchange"]:
+    def waiting(self) -> Iterator[Exchange]:
         """Yields the requests that wait for a connection now, unless one is pushed out before its turn."""
         queued = [exchange for group in self.groups for exchange in group.pending]
         return (exchange for exchange in queued if exchange.queued_on is self)
@@ -129,7 +129,7 @@ class Endpoint(SharedGroup):
         if self.pool.series.target and self.key:
             self.pool.telemetry.recent.count_failure((self.pool.series.target, self.key))
 
-    def abandon(self, exchange: "Exchange") -> None:
+    def abandon(self, exchange: Exchange) -> None:
         """Takes a request that has ended out of the queue for a connection."""
         self.pool.connector.abandon(exchange, self)
 

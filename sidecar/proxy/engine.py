@@ -6,7 +6,7 @@ import random
 from collections import ChainMap
 from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import TypeVar, cast
+from typing import cast
 
 from weft.kernel.aio import Tasks, time_to_next_tick
 from weft.kernel.clock import Clock
@@ -65,8 +65,6 @@ TLS_GRACE_S = 0.3  # a drain lasts at least this long, for handshakes at a liste
 EGRESS = "(egress)"  # a listener name that no service can have
 TRANSPARENT = "(transparent)"
 APPLICATION = "the application"  # the name of its pools
-
-AnyPool = TypeVar("AnyPool", bound=Pool)
 
 
 class Engine:
@@ -350,7 +348,7 @@ class Engine:
         series = self.telemetry.pool(DESTINATION)
         return self._make_pool(Pool, DESTINATION, make_connector, PlainDialer(), series)
 
-    def _make_pool(
+    def _make_pool[AnyPool: Pool](
         self,
         kind: type[AnyPool],
         name: str,

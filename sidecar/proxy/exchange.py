@@ -45,7 +45,7 @@ _PRINTABLE = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
 DENIED = LOCAL_REPLIES[CallerDenied]
 # The RST_STREAM code for a call that is denied mid-response. gRPC reads it as PERMISSION_DENIED.
 DENIAL_CODE = ErrorCode.INADEQUATE_SECURITY
-_NO_SHADOWS: Mapping["Destination", "Plan"] = {}
+_NO_SHADOWS: Mapping[Destination, Plan] = {}
 _CONNECT = b":method", b"CONNECT"
 GRPC_HEAD = (b":status", b"200"), (b"content-type", b"application/grpc")
 SENT_AS_HTTP1 = b"x-weft-http1", b"1"  # passes only between sidecars; see `h2.settings.VERSIONS`
@@ -67,7 +67,7 @@ class Destination(Protocol):
     @property
     def live(self) -> Sized: ...
 
-    def send(self, exchange: "Exchange") -> None: ...
+    def send(self, exchange: Exchange) -> None: ...
 
 
 class Instance(Protocol):
@@ -85,7 +85,7 @@ class Instance(Protocol):
 
     def count_failure(self) -> None: ...
 
-    def abandon(self, exchange: "Exchange") -> None: ...
+    def abandon(self, exchange: Exchange) -> None: ...
 
 
 class Plan:
@@ -173,17 +173,17 @@ class Exchange(Stream):
         "started",
     )
 
-    conn: "Downstream"
+    conn: Downstream
     endpoint: Instance | None
     queued_on: Instance | None
-    request_state: "RequestState | None"
+    request_state: RequestState | None
     on_end: OnEnd | None
     span: SpanIds | None  # the request's ids in a sampled trace; set together with `on_end`
     details: CallDetails
     response_filter: ResponseFilter | None
 
     def __init__(
-        self, conn: "Downstream", sid: int, window: int, plan: Plan, block: Block, started: float
+        self, conn: Downstream, sid: int, window: int, plan: Plan, block: Block, started: float
     ) -> None:
         # This repeats Stream.__init__, to save each request a call.
         self.conn = conn

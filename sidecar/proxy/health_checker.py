@@ -72,7 +72,7 @@ class ProbeClient:
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def probe(self, pool: Pool, endpoint: Endpoint) -> "asyncio.Future[ProbeResult]":
+    def probe(self, pool: Pool, endpoint: Endpoint) -> asyncio.Future[ProbeResult]:
         plan = Plan(self._fields, pool, self._series, self._check.kind is ProbeKind.GRPC, head_only=False)
         block = Block(Head(Kind.REQUEST, self._fields), NO_EXTRA)
         now = self._outbox.clock()

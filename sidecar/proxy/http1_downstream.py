@@ -75,7 +75,7 @@ class Http1Downstream(Downstream):
 
     aio: asyncio.Transport
 
-    def __init__(self, outbox: "Outbox", manager: "ConnectionManager") -> None:
+    def __init__(self, outbox: Outbox, manager: ConnectionManager) -> None:
         super().__init__(outbox, manager)
         self.reader = Reader(cast(Decoder, self.decoder))
         self.stream_window = self.window = OPEN_WINDOW
@@ -94,7 +94,7 @@ class Http1Downstream(Downstream):
         self.dropped = 0
         self.waited_s = 0
 
-    def make_codec(self, manager: "ConnectionManager") -> tuple[BlockDecoder, BlockEncoder]:
+    def make_codec(self, manager: ConnectionManager) -> tuple[BlockDecoder, BlockEncoder]:
         decoder = Decoder(
             requests=True,
             authority=manager.authority,

@@ -50,7 +50,7 @@ class Http1Upstream(Upstream):
         "timer", "timer_at", "tunnel", "waited_s", "websocket_key", "withheld_end", "withholding",
     )  # fmt: skip
 
-    def __init__(self, outbox: "Outbox", pool: "Pool", endpoint: "Endpoint") -> None:
+    def __init__(self, outbox: Outbox, pool: Pool, endpoint: Endpoint) -> None:
         super().__init__(outbox, pool, endpoint)
         self.reader = Reader(cast(Decoder, self.decoder))
         self.aio: asyncio.Transport
@@ -279,7 +279,7 @@ class Http1Upstream(Upstream):
 
     # --- requests ------------------------------------------------------------------------------------
 
-    def open_stream(self, exchange: Exchange, endpoint: "Endpoint") -> None:
+    def open_stream(self, exchange: Exchange, endpoint: Endpoint) -> None:
         if self in endpoint.conns:
             endpoint.conns.remove(self)
         head = exchange.block.head

@@ -370,7 +370,7 @@ class InboundManager(ConnectionManager):
 
     # --- configuration -------------------------------------------------------------------------------
 
-    def configure(self, inbound: Inbound, beside: "InboundManager | None" = None) -> None:
+    def configure(self, inbound: Inbound, beside: InboundManager | None = None) -> None:
         """Applies a new inbound configuration, and authorizes every open connection again.
         The manager shares its rate limits with `beside`, which serves another port of the instance."""
         if inbound == self._configured:  # keep the cached plans
@@ -411,7 +411,7 @@ class InboundManager(ConnectionManager):
         for conn in list(self.connections):
             self._reauthorize(conn)
 
-    def _set_limits_and_faults(self, admission: Admission, owner: "InboundManager") -> None:
+    def _set_limits_and_faults(self, admission: Admission, owner: InboundManager) -> None:
         """Installs the rate limits and faults. Unchanged rate limits keep their token buckets."""
         existing = {limiter.limit: limiter for limiter, _ in owner._limiters}
         self._limiters = [

@@ -55,7 +55,7 @@ class InboundFilters:
 
     def __init__(
         self,
-        manager: "InboundManager",
+        manager: InboundManager,
         caller: str,
         verdicts: VerdictCache,
         reads: frozenset[bytes],

@@ -85,7 +85,7 @@ class ListenerSet:
         """
         servers = [server for listener in self._bound.values() for server in listener.servers]
         ends = [self._tasks.spawn(server.wait_closed(), "accepted connections") for server in servers]
-        await asyncio.sleep(0)  # uvloop and Python 3.11 wait only if `wait_closed` begins before `close`
+        await asyncio.sleep(0)  # uvloop waits only if `wait_closed` begins before `close`
         self.close()
         return ends
 

@@ -110,7 +110,7 @@ class MirrorSender:
         self._start_copy(queued)
         self._outbox.flush()
 
-    def _start_copy(self, queued: "_BufferedRequest") -> None:
+    def _start_copy(self, queued: _BufferedRequest) -> None:
         outbox = self._outbox
         pool = queued.pool
         outbox.buffered -= queued.size
@@ -125,7 +125,7 @@ class MirrorSender:
         copy.due = copy.started + TIMEOUT_S
         outbox.schedule_timer(copy.due)
 
-    def _get_plan(self, queued: "_BufferedRequest") -> Plan:
+    def _get_plan(self, queued: _BufferedRequest) -> Plan:
         """Returns the Plan for a mirrored request. It is cached, so that equal heads are encoded once."""
         was = queued.plan
         pool = queued.pool

@@ -26,7 +26,7 @@ class OverflowUpstream(Upstream):
     def initial_window(self) -> int:  # type: ignore[override]  # it depends on who is there
         return APP_FIRST_WINDOW_BYTES if self.tls_peer is None else FIRST_WINDOW_BYTES
 
-    def open_stream(self, exchange: Exchange, endpoint: "Endpoint") -> None:
+    def open_stream(self, exchange: Exchange, endpoint: Endpoint) -> None:
         super().open_stream(exchange, endpoint)
         half = exchange.peer
         window = self.initial_window

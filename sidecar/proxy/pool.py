@@ -39,7 +39,7 @@ class Pool:
     def __init__(
         self,
         name: str,
-        make_connector: "Callable[[Pool], Connector]",
+        make_connector: Callable[[Pool], Connector],
         *,
         outbox: Outbox,
         telemetry: Telemetry,
@@ -138,7 +138,7 @@ class Pool:
         """An instance other than `failed` for attempt `number`, or None."""
         return None if self.only_live is failed else self.only_live
 
-    def has_healthy_failover(self, failed: "Pool | None") -> bool:
+    def has_healthy_failover(self, failed: Pool | None) -> bool:
         """Whether the route includes another cluster, and a pool but `failed` has a working instance."""
         return False
 
@@ -154,7 +154,7 @@ class Pool:
         """Queues the request, and picks an instance again after a pause."""
         raise NotImplementedError
 
-    def take_back(self, upstream: "Upstream", stream: Stream) -> bool:
+    def take_back(self, upstream: Upstream, stream: Stream) -> bool:
         """Sends a refused request on, if we have recalled it from the instance's queue."""
         return False
 
@@ -183,7 +183,7 @@ class Pool:
     def on_probe_answered(self, endpoint: Endpoint) -> None:
         """Called when the instance has acknowledged a probe."""
 
-    def on_queue_frame(self, upstream: "Upstream", flag: int, stream: Stream | None) -> None:
+    def on_queue_frame(self, upstream: Upstream, flag: int, stream: Stream | None) -> None:
         """Called for a frame about the queue of the instance's sidecar."""
 
     # --- every second --------------------------------------------------------------------------------

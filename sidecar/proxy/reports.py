@@ -29,7 +29,7 @@ def frame(state: State) -> bytes:
     return frames.header(len(payload), frames.REPORT, 0, 0) + payload
 
 
-def send(conns: Iterable["Downstream"], report: bytes) -> None:
+def send(conns: Iterable[Downstream], report: bytes) -> None:
     for conn in conns:
         if conn.peer_is_sidecar and not conn.closing:
             conn.send(report)

@@ -45,7 +45,7 @@ class Slot:
 
     __slots__ = ("_limit", "exchange", "is_abandoned", "send")
 
-    def __init__(self, limit: "RequestLimit", exchange: Exchange, send: Callable[[Exchange], None]) -> None:
+    def __init__(self, limit: RequestLimit, exchange: Exchange, send: Callable[[Exchange], None]) -> None:
         self._limit = limit
         self.exchange = exchange
         self.send = send
@@ -177,7 +177,7 @@ class RequestLimit:
 
     # --- giving slots away --------------------------------------------------------------------------
 
-    def report_room(self, conn: "Downstream") -> None:
+    def report_room(self, conn: Downstream) -> None:
         """Tells the caller once that a slot is free, now or when that is so."""
         self._awaiting_room[conn] = None
         self._schedule_dispatch()

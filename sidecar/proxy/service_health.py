@@ -63,7 +63,7 @@ class ServiceHealth:
         """Returns the instances that `client` should avoid, as they do not serve what it watches."""
         return frozenset().union(*self._unfit[client].values()) if client in self._unfit else frozenset()
 
-    def set_unfit(self, client: Downstream, watch: "Watch", unfit: frozenset[Endpoint]) -> None:
+    def set_unfit(self, client: Downstream, watch: Watch, unfit: frozenset[Endpoint]) -> None:
         """Records the instances that `watch` has found not to be serving, so that `client` avoids them."""
         by_watch = self._unfit.pop(client, {})
         if by_watch.pop(watch, frozenset()) != unfit:

@@ -20,7 +20,7 @@ class AwaitedRequest(Http1Downstream):
     """A silent caller on a listener that serves only HTTP. It counts as an idle HTTP/1.1 connection until its
     first bytes show its version."""
 
-    def __init__(self, outbox: "Outbox", manager: "ConnectionManager", choose: Choose) -> None:
+    def __init__(self, outbox: Outbox, manager: ConnectionManager, choose: Choose) -> None:
         super().__init__(outbox, manager)
         self._choose = choose
 
@@ -40,7 +40,7 @@ class PresumedTcp(TcpDownstream):
     sidecar replies that it accepts only HTTP.
     """
 
-    def __init__(self, outbox: "Outbox", manager: "ConnectionManager", choose: Choose) -> None:
+    def __init__(self, outbox: Outbox, manager: ConnectionManager, choose: Choose) -> None:
         super().__init__(outbox, manager)
         self._choose = choose
         self._early_bytes = b""  # bytes received before the tunnel opened, limited by flow control

@@ -88,7 +88,7 @@ class TargetPool(Pool):
         current.sni = listed.sni
         current.service_id = listed.service_id
 
-    def set_failover(self, pools: Sequence["TargetPool"]) -> None:
+    def set_failover(self, pools: Sequence[TargetPool]) -> None:
         """Sets the pools to which requests go while this one lacks instances, in order."""
         self.failover = pools
         self.picker.failover = [pool.picker for pool in pools]

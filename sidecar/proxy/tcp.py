@@ -36,13 +36,13 @@ _OK = Message(response_head(((b":status", b"200"),)), NO_EXTRA, b"1.1")
 _UNCOUNTED = Count(())  # stands for the counters of bytes until the call is known
 
 
-def byte_counters(telemetry: "Telemetry", call: CallLabels) -> tuple[Count, Count]:
+def byte_counters(telemetry: Telemetry, call: CallLabels) -> tuple[Count, Count]:
     """The counters for bytes from the caller, and for bytes to the caller."""
     labels = (call.direction.value, call.source, call.destination)
     return telemetry.count(TCP_BYTES, *labels, "sent"), telemetry.count(TCP_BYTES, *labels, "received")
 
 
-def socket_addresses(conn: Downstream) -> "Addresses | None":
+def socket_addresses(conn: Downstream) -> Addresses | None:
     if conn.aio is None:
         return None
     client = conn.aio.get_extra_info("peername")
@@ -63,7 +63,7 @@ class TcpDownstream(Http1Downstream):
 
     __slots__ = ("read_count", "write_count")
 
-    def __init__(self, outbox: "Outbox", manager: "ConnectionManager") -> None:
+    def __init__(self, outbox: Outbox, manager: ConnectionManager) -> None:
         super().__init__(outbox, manager)
         self.allows_connect = True
         self.present_until = NEVER  # TCP delivers what a caller has written before it closed
@@ -121,14 +121,14 @@ class TcpDownstream(Http1Downstream):
 class TcpUpstream(Http1Upstream):
     __slots__ = ("cleaner", "early_data", "read_count", "write_count")
 
-    def __init__(self, outbox: "Outbox", pool: "Pool", endpoint: "Endpoint") -> None:
+    def __init__(self, outbox: Outbox, pool: Pool, endpoint: Endpoint) -> None:
         super().__init__(outbox, pool, endpoint)
         self.cleaner: TunnelCleaner | None = None  # None: the caller's bytes pass unread
         self.early_data = b""
         self.read_count: Count = _UNCOUNTED
         self.write_count: Count = _UNCOUNTED
 
-    def open_stream(self, exchange: Exchange, endpoint: "Endpoint") -> None:
+    def open_stream(self, exchange: Exchange, endpoint: Endpoint) -> None:
         super().open_stream(exchange, endpoint)
         self.write_count, self.read_count = byte_counters(
             exchange.conn.manager.telemetry, exchange.plan.series.call

@@ -32,8 +32,8 @@ class Timers:
     def __init__(
         self,
         outbox: Outbox,
-        running: Callable[[], Iterable["Exchange"]],
-        expired: Callable[["Exchange", float], None],
+        running: Callable[[], Iterable[Exchange]],
+        expired: Callable[[Exchange, float], None],
     ) -> None:
         self._outbox = outbox
         self._running = running

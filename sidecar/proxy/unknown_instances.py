@@ -31,7 +31,7 @@ class _Dials:
 class UnknownInstances:
     """Only a pool that has calls dials. A transparent proxy has a pool for each service that it may call."""
 
-    def __init__(self, pool: "TargetPool") -> None:
+    def __init__(self, pool: TargetPool) -> None:
         self._pool = pool
         self._unknown: list[Endpoint] = []
         self._dials: dict[Endpoint, _Dials] = {}

@@ -76,7 +76,7 @@ class Upstream(Connection, asyncio.Protocol):
     header_list_max = settings.RESPONSE_HEADER_LIST_BYTES_MAX
 
     def __init__(
-        self, outbox: Outbox, pool: "Pool", endpoint: "Endpoint", group: "ConnectionGroup | None" = None
+        self, outbox: Outbox, pool: Pool, endpoint: Endpoint, group: ConnectionGroup | None = None
     ) -> None:
         super().__init__(outbox, *self.make_codec())
         self.pool = pool
@@ -212,7 +212,7 @@ class Upstream(Connection, asyncio.Protocol):
             return False
         return True
 
-    def open_stream(self, exchange: Exchange, endpoint: "Endpoint") -> None:
+    def open_stream(self, exchange: Exchange, endpoint: Endpoint) -> None:
         sid = self.next_sid
         self.next_sid = sid + 2
         block = exchange.block
@@ -242,7 +242,7 @@ class Upstream(Connection, asyncio.Protocol):
         makes_its_own = (self.streams_max, self.stream_window) == SIDECAR_SETTINGS
         return websocket.fields_for_next_hop(fields, makes_its_own, os.urandom(16))
 
-    def open_queued(self, exchange: Exchange, endpoint: "Endpoint") -> None:
+    def open_queued(self, exchange: Exchange, endpoint: Endpoint) -> None:
         """As `open_stream`, for an exchange whose body began to wait before there was a connection."""
         if exchange.due != NEVER:
             update_grpc_timeout(exchange, self.outbox.clock())

@@ -121,7 +121,7 @@ class OtlpExporter:
             return f"{type(error).__name__}: {error}"[:300]
         return "" if result.name == "SUCCESS" else "the collector is unreachable or rejected the spans"
 
-    def _get_exporter(self, endpoint: str) -> "SpanExporter":
+    def _get_exporter(self, endpoint: str) -> SpanExporter:
         """Returns the cached exporter, or a new one if the endpoint has changed. Runs in a thread."""
         if self._client is None or self._client[0] != endpoint:
             if self._client is not None:
@@ -130,7 +130,7 @@ class OtlpExporter:
         return self._client[1]
 
 
-def exporter_for(endpoint: str) -> "SpanExporter":
+def exporter_for(endpoint: str) -> SpanExporter:
     """Builds OpenTelemetry's exporter for an http, https, grpc or grpcs URL."""
     # Silence the library, which logs every failed attempt. `_log_change` logs once per outage instead.
     logging.getLogger("opentelemetry").setLevel(logging.CRITICAL)

@@ -148,7 +148,7 @@ class Series:
     def count_refusal(self, reason: str) -> None:
         self.errors[reason] = self.errors.get(reason, 0) + 1
 
-    def delta_since(self, before: "Series | None") -> "Series":
+    def delta_since(self, before: Series | None) -> Series:
         """Returns the increase since the copy `before`. None means since the start."""
         delta = Series(self.call)
         before = before or Series(self.call)
@@ -157,8 +157,8 @@ class Series:
         delta.queued = self.queued - before.queued
         delta.sum_s = self.sum_s - before.sum_s
         delta.injected = self.injected - before.injected
-        delta.ended = list(map(sub, self.ended, before.ended))
-        delta.fine = list(map(sub, self.fine, before.fine))
+        delta.ended = list(map(sub, self.ended, before.ended, strict=False))
+        delta.fine = list(map(sub, self.fine, before.fine, strict=False))
         delta.errors = _count_deltas(self.errors, before.errors)
         delta.reasons = _count_deltas(self.reasons, before.reasons)
         delta.cancelled_http = _count_deltas(self.cancelled_http, before.cancelled_http)
@@ -166,19 +166,19 @@ class Series:
             setattr(delta, name, getattr(self, name) - getattr(before, name))
         return delta
 
-    def copy(self) -> "Series":
+    def copy(self) -> Series:
         return self.delta_since(None)
 
-    def add_ended(self, other: "Series") -> None:
+    def add_ended(self, other: Series) -> None:
         """Adds the outcomes and latencies of another series' ended calls."""
-        self.ended = list(map(add, self.ended, other.ended))
-        self.fine = list(map(add, self.fine, other.fine))
+        self.ended = list(map(add, self.ended, other.ended, strict=False))
+        self.fine = list(map(add, self.fine, other.fine, strict=False))
         self.sum_s += other.sum_s
         self.given_up += other.given_up
         for reason, count in other.reasons.items():
             self.reasons[reason] = self.reasons.get(reason, 0) + count
 
-    def take_ended(self) -> "Series":
+    def take_ended(self) -> Series:
         """Returns a new series with the outcomes and latencies of ended calls, and clears this one.
 
         Moving the counters is much faster than copying them.
@@ -262,7 +262,7 @@ class MethodStats:
         self._in_totals = {series: series.copy() for series in busy}
         return self._totals.all_series()
 
-    def _add_to_totals(self, totals: "MethodStats", busy: list[Series]) -> None:
+    def _add_to_totals(self, totals: MethodStats, busy: list[Series]) -> None:
         for series in busy:
             caller = series.call.source
             path = method_path(series.call.route)
@@ -305,7 +305,7 @@ class MethodStats:
     def all_series(self) -> list[Series]:
         return [*self._confirmed.series.values(), *self._unconfirmed.series.values(), *self._others.values()]
 
-    def collect(self, gauges: "Gauges") -> list[tuple[Series, int, int]]:
+    def collect(self, gauges: Gauges) -> list[tuple[Series, int, int]]:
         """Returns (counts since the last report, open calls, waiting calls) for each busy caller and method.
 
         It resets the counts, and drops the temporary series.
@@ -411,7 +411,7 @@ class PathStats:
             self._sizes[caller] += 1
         return series
 
-    def collect(self, gauges: "Gauges") -> list[tuple[Series, int, int]]:
+    def collect(self, gauges: Gauges) -> list[tuple[Series, int, int]]:
         """Returns (counts since the last report, open calls, waiting calls) for each caller and path."""
         rows = [(series, gauges.open[series], gauges.waiting[series]) for series in self._series.values()]
         self._series = {}

@@ -22,7 +22,7 @@ class Tap:
     clock: Clock
     sent: Count
     dropped: Count
-    queue: "asyncio.Queue[EndedCall]" = field(default_factory=lambda: asyncio.Queue(QUEUE_MAX))
+    queue: asyncio.Queue[EndedCall] = field(default_factory=lambda: asyncio.Queue(QUEUE_MAX))
     lost: int = 0  # dropped since the reader last asked
 
     def __post_init__(self) -> None:

@@ -62,14 +62,14 @@ class _Worker:
     number: int
     merger: DeltaMerger
     channel: Channel | None = None  # None while the worker restarts
-    process: "subprocess.Popen[bytes] | None" = None
+    process: subprocess.Popen[bytes] | None = None
     sent_svid: Svid | None = None  # the certificate that we sent last
-    applied: "asyncio.Future[None] | None" = None  # done when the first configuration is applied
+    applied: asyncio.Future[None] | None = None  # done when the first configuration is applied
     is_serving: bool = False
     unhealthy_reason: str = ""
     failures: int = 0
     silent_beats: int = 0  # heartbeats since its last message; it sends one each second
-    pending: "dict[int, asyncio.Future[bytes]]" = field(default_factory=dict)
+    pending: dict[int, asyncio.Future[bytes]] = field(default_factory=dict)
 
 
 class WorkerPool:
@@ -147,7 +147,7 @@ class WorkerPool:
         for name in list(self._users):
             self._release(name)
 
-    def _processes(self) -> "list[subprocess.Popen[bytes]]":
+    def _processes(self) -> list[subprocess.Popen[bytes]]:
         processes = [worker.process for worker in self._workers if worker.process is not None]
         return [process for process in processes if process.poll() is None]
 
@@ -183,7 +183,7 @@ class WorkerPool:
             self._queue_message(worker, Kind.REOPEN)
 
     @contextmanager
-    def open_tap(self, query: str) -> Iterator["MergedFeed"]:
+    def open_tap(self, query: str) -> Iterator[MergedFeed]:
         """Taps all workers, including those that start later. Raises InvalidTapQuery or TapsFull."""
         tap = parse_tap(query)
         check_tap_limit(len(self._taps))
@@ -357,7 +357,7 @@ class WorkerPool:
         kind: Kind,
         content: bytes = b"",
         about: int = 0,
-        sockets: "list[socket.socket] | None" = None,
+        sockets: list[socket.socket] | None = None,
     ) -> None:
         """Sends in the background. Order is kept, as tasks start in order and the channel's lock is fair."""
         if worker.channel is not None:
@@ -365,7 +365,7 @@ class WorkerPool:
             self._tasks.spawn(work, f"send {kind.name} to worker {worker.number}")
 
     async def _send(
-        self, channel: Channel, kind: Kind, content: bytes, about: int, sockets: "list[socket.socket]"
+        self, channel: Channel, kind: Kind, content: bytes, about: int, sockets: list[socket.socket]
     ) -> None:
         with contextlib.suppress(WorkerLost):  # `_receive_loop` handles the loss
             await channel.send(kind, content, about, sockets)
@@ -383,7 +383,7 @@ class WorkerPool:
             if request.done() and not request.cancelled()
         ]
 
-    def _query(self, worker: _Worker, kind: Kind) -> "asyncio.Future[bytes]":
+    def _query(self, worker: _Worker, kind: Kind) -> asyncio.Future[bytes]:
         self._request_id += 1
         answer = worker.pending[self._request_id] = asyncio.get_running_loop().create_future()
         self._queue_message(worker, kind, b"", self._request_id)
@@ -431,7 +431,7 @@ class MergedFeed:
             return b""
 
 
-async def _reap(process: "subprocess.Popen[bytes]") -> int | None:
+async def _reap(process: subprocess.Popen[bytes]) -> int | None:
     """Returns the exit code of a lost worker. Kills it if it has not exited after EXIT_TIMEOUT_S."""
     if process.poll() is None:
         with contextlib.suppress(TimeoutError):

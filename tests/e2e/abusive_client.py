@@ -89,7 +89,7 @@ class Attack:
         while view and self.go_on():
             try:
                 view = view[self.socket.send(view) :]
-            except (BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError):
+            except BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError:
                 select.select([self.socket] if self.reading else [], [self.socket], [], 0.02)
             except OSError:
                 self.closed = True
@@ -111,7 +111,7 @@ class Attack:
             data = self.socket.recv(262_144)
             self.closed = self.closed or not data
             self._buffer += data
-        except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
             return False
         except OSError:
             self.closed = True

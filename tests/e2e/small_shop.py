@@ -179,7 +179,7 @@ class Shop(BootedMesh):
                 connection.request("POST", f"/{seconds}")
                 with connection.getresponse() as response:
                     return int(response.read()) if response.status == 200 else 0
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 return 0
 
     def _count_passing(self):

@@ -134,7 +134,7 @@ def watched(*members: Member) -> Iterator[list[int]]:
 
     def watch() -> None:
         while not over.wait(0.02):
-            highest[:] = map(max, highest, (member.running.rss_bytes() for member in members))
+            highest[:] = map(max, highest, (member.running.rss_bytes() for member in members), strict=False)
 
     thread = threading.Thread(target=watch)
     thread.start()

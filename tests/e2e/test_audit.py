@@ -17,7 +17,7 @@ def write_until_gone(dev: Dev, writer: int, answered: list[str]) -> None:
         key = f"{writer}/{number}"
         try:
             status, _ = dev.call("PUT", f"/v1/kv/{key}", {})
-        except (OSError, HTTPException):  # killed before or within its answer
+        except OSError, HTTPException:  # killed before or within its answer
             return
         assert status == 200
         answered.append(key)

@@ -390,7 +390,7 @@ async def test_burst_loses_no_more_calls_than_directly_and_fails_no_check(
         site.client.at(upstream, BURST_DEADLINE_S),
         site.client.round_robin(lambda: twins, BURST_DEADLINE_S),
     )
-    await asyncio.gather(*map(reach_all, callers, (service.ports, twins)))
+    await asyncio.gather(*map(reach_all, callers, (service.ports, twins), strict=False))
     capacity_per_s = INSTANCES * server.workers * 1000 / SLOW_MS
 
     began = time.monotonic()

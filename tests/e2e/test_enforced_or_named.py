@@ -173,7 +173,7 @@ class Mesh:
                 connection.sock = self.pc.connect(9100, 5)
                 connection.request("GET", path)
                 return connection.getresponse().status
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 return 0
 
     def await_calls(self):

@@ -54,7 +54,7 @@ async def ask(address: str, refused: Counter[str], writers: list[asyncio.StreamW
     try:
         writer.write(PARK)
         answer = await reader.readuntil(b"\r\n")
-    except (ConnectionError, asyncio.IncompleteReadError):
+    except ConnectionError, asyncio.IncompleteReadError:
         refused["hung up"] += 1
     else:
         refused[answer.split()[1].decode()] += 1

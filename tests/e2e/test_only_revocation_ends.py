@@ -147,7 +147,7 @@ class Mesh:
                 connection.sock = self.pc.connect(port_of(name) + 100, 5)
                 connection.request("GET", "/well")
                 return connection.getresponse().status
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 return 0
 
     def assert_calls(self):

@@ -80,7 +80,7 @@ def test_calls_avoid_suspended_application_until_it_resumes(dev, kind):
                 urlopen(f"http://127.0.0.1:{port}/LICENSE", timeout=1).close()
             else:
                 channel.unary_unary("/grpc.health.v1.Health/Check")(PADDED, timeout=1)
-        except (OSError, grpc.RpcError):
+        except OSError, grpc.RpcError:
             failed_at.append(time.monotonic())
             return False
         return True

@@ -11,7 +11,7 @@ from tests.support.processes import Child, children, command_line, has_ended, re
 from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 
-SHARED_KIB_MIN = 3000  # about 6000 with Python 3.11, and 0 for a new program
+SHARED_KIB_MIN = 3000  # about 6000, and 0 for a new program
 
 
 def sidecar_of(supervisor):

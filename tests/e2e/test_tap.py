@@ -18,7 +18,7 @@ TIMEOUT_S = 60
 
 
 @contextmanager
-def tapping(mesh: DevMesh, *arguments: str) -> Iterator["Tap"]:
+def tapping(mesh: DevMesh, *arguments: str) -> Iterator[Tap]:
     command = [*WEFT, "tap", *arguments, "--http-addr", mesh.registry.http]
     with Child(command, graceful=False, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         yield Tap(process)

@@ -4,7 +4,6 @@ The whole run has namespaces of its own. So it needs no root, reaches no other h
 """
 
 import contextlib
-import ctypes
 import http.client
 import json
 import os
@@ -28,11 +27,6 @@ WEFT = (sys.executable, "-m", "weft")
 _IS_ISOLATED = "FAULTS_ARE_ISOLATED"
 _OTHER_CLUSTER = ("CONSUL_", "WEFT_HTTP_", "WEFT_CLUSTER", "WEFT_CACERT")
 _FILLER = b"\0"
-_CLONE_NEWNET, _CLONE_NEWUTS = (
-    0x40000000,
-    0x04000000,
-)  # linux/sched.h; os.unshare and os.setns need Python 3.12
-_libc = ctypes.CDLL(None, use_errno=True)
 _PREPARE = f"""
 mount -t tmpfs -o size=8g run /run
 printf '127.0.0.1 localhost\\n{BRIDGE} {BRIDGE_NAME}\\n' > /run/hosts
@@ -109,8 +103,7 @@ class Machine:
             self.run("nft delete table ip fault")
 
     def _new_socket(self) -> socket.socket:
-        if _libc.setns(self._network, _CLONE_NEWNET):
-            raise OSError(ctypes.get_errno(), "setns failed")
+        os.setns(self._network, os.CLONE_NEWNET)
         return socket.socket()
 
 
@@ -179,7 +172,6 @@ def _in_thread(function: Callable[[], Any]) -> Any:
 
 
 def _new_namespaces(host_name: str) -> list[int]:
-    if _libc.unshare(_CLONE_NEWNET | _CLONE_NEWUTS):
-        raise OSError(ctypes.get_errno(), "unshare failed")
+    os.unshare(os.CLONE_NEWNET | os.CLONE_NEWUTS)
     socket.sethostname(host_name)
     return [os.open(f"/proc/thread-self/ns/{it}", os.O_RDONLY) for it in ("net", "uts")]

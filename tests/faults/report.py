@@ -36,7 +36,9 @@ def table(results: Mapping[Cell, Sequence[Measure]]) -> str:
         summaries = (_summary(cell, _of(it, measures)) for it in COLUMNS)
         rows.append((str(cell), *summaries, verdict(cell, measures)))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return "\n".join([*("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows), "", LEGEND])
+    return "\n".join(
+        [*("  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows), "", LEGEND]
+    )
 
 
 def _column(measure: Measure) -> str:

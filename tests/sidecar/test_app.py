@@ -50,7 +50,7 @@ class RecordedSwitch:
 
     def make(
         self, snapshot: Snapshot, tls: TlsContexts, telemetry: Telemetry, sinks: Sinks, _: Binder
-    ) -> "RecordedSwitch":
+    ) -> RecordedSwitch:
         self.snapshot, self.tls = snapshot, tls
         return self
 

@@ -24,9 +24,9 @@ class _Event:
 
     operation: int
     is_call: bool
-    before: "_Event | None" = None
-    after: "_Event | None" = None
-    match: "_Event | None" = None  # of a call: its return
+    before: _Event | None = None
+    after: _Event | None = None
+    match: _Event | None = None  # of a call: its return
 
 
 def linearizable(operations: list[Operation]) -> bool:

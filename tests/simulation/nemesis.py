@@ -20,23 +20,23 @@ Undo = Callable[[], None] | None
 Fault = Callable[["SimulatedCluster", Random], Undo]
 
 
-def crash_one(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def crash_one(cluster: SimulatedCluster, draw: Random) -> Undo:
     return _crash(cluster, draw, _some(cluster, draw, 1))
 
 
-def crash_some(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def crash_some(cluster: SimulatedCluster, draw: Random) -> Undo:
     return _crash(cluster, draw, _some(cluster, draw, draw.randint(1, 3)))
 
 
-def crash_leader(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def crash_leader(cluster: SimulatedCluster, draw: Random) -> Undo:
     return _crash(cluster, draw, _leaders(cluster))
 
 
-def crash_all(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def crash_all(cluster: SimulatedCluster, draw: Random) -> Undo:
     return _crash(cluster, draw, cluster.running())
 
 
-def _crash(cluster: "SimulatedCluster", draw: Random, victims: "list[Server]") -> Undo:
+def _crash(cluster: SimulatedCluster, draw: Random, victims: list[Server]) -> Undo:
     for server in victims:
         cluster.crash(server)
 
@@ -47,7 +47,7 @@ def _crash(cluster: "SimulatedCluster", draw: Random, victims: "list[Server]") -
     return restart
 
 
-def crash_in_snapshot(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def crash_in_snapshot(cluster: SimulatedCluster, draw: Random) -> Undo:
     """The next steps of a snapshot, or of trimming the log behind it, are cut off somewhere."""
     for server in cluster.running():
         if draw.random() < 0.5:
@@ -55,20 +55,20 @@ def crash_in_snapshot(cluster: "SimulatedCluster", draw: Random) -> Undo:
     return None
 
 
-def failed_sync(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def failed_sync(cluster: SimulatedCluster, draw: Random) -> Undo:
     """A failed fsync ends the process; nothing is known of what it was to save."""
     for server in _some(cluster, draw, 1):
         server.fail_next_sync = True
     return None
 
 
-def partition(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def partition(cluster: SimulatedCluster, draw: Random) -> Undo:
     names = _shuffled(cluster, draw)
     half = draw.randint(1, max(1, len(names) - 1))
     return _cut(cluster, between(names[:half], names[half:]) + between(names[half:], names[:half]))
 
 
-def partition_with_clients(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def partition_with_clients(cluster: SimulatedCluster, draw: Random) -> Undo:
     """Each side keeps some of the clients."""
     names = _shuffled(cluster, draw)
     half = draw.randint(1, max(1, len(names) - 1))
@@ -78,14 +78,14 @@ def partition_with_clients(cluster: "SimulatedCluster", draw: Random) -> Undo:
     return _cut(cluster, between(one, other) + between(other, one))
 
 
-def isolate_leader(cluster: "SimulatedCluster", draw: Random) -> Callable[[], None]:
+def isolate_leader(cluster: SimulatedCluster, draw: Random) -> Callable[[], None]:
     """The leader is cut off from the other servers, but not from the clients."""
     leaders = [server.name for server in _leaders(cluster)]
     others = [name for name in cluster.names() if name not in leaders]
     return _cut(cluster, between(leaders, others) + between(others, leaders))
 
 
-def leader_with_one(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def leader_with_one(cluster: SimulatedCluster, draw: Random) -> Undo:
     """The leader keeps a minority on its side."""
     near = [server.name for server in _leaders(cluster)]
     others = [name for name in _shuffled(cluster, draw) if name not in near]
@@ -93,13 +93,13 @@ def leader_with_one(cluster: "SimulatedCluster", draw: Random) -> Undo:
     return _cut(cluster, between(near, others) + between(others, near))
 
 
-def one_way(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def one_way(cluster: SimulatedCluster, draw: Random) -> Undo:
     names = _shuffled(cluster, draw)
     half = draw.randint(1, max(1, len(names) - 1))
     return _cut(cluster, between(names[:half], names[half:]))
 
 
-def deaf_leader(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def deaf_leader(cluster: SimulatedCluster, draw: Random) -> Undo:
     """The leader is heard but hears nobody, or the other way round."""
     leaders = [server.name for server in _leaders(cluster)]
     others = [name for name in cluster.names() if name not in leaders]
@@ -107,19 +107,19 @@ def deaf_leader(cluster: "SimulatedCluster", draw: Random) -> Undo:
     return _cut(cluster, links)
 
 
-def bridge(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def bridge(cluster: SimulatedCluster, draw: Random) -> Undo:
     """Two halves that only one server between them can reach."""
     _, *names = _shuffled(cluster, draw)
     half = len(names) // 2
     return _cut(cluster, between(names[:half], names[half:]) + between(names[half:], names[:half]))
 
 
-def _cut(cluster: "SimulatedCluster", links: list[tuple[str, str]]) -> Callable[[], None]:
+def _cut(cluster: SimulatedCluster, links: list[tuple[str, str]]) -> Callable[[], None]:
     cluster.network.cut(links)
     return lambda: cluster.network.mend(links)
 
 
-def bad_weather(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def bad_weather(cluster: SimulatedCluster, draw: Random) -> Undo:
     fair = cluster.network.weather
     cluster.network.weather = Weather(
         delay_us_min=fair.delay_us_min,
@@ -135,7 +135,7 @@ def bad_weather(cluster: "SimulatedCluster", draw: Random) -> Undo:
     return clear
 
 
-def election_storm(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def election_storm(cluster: SimulatedCluster, draw: Random) -> Undo:
     """Elections under the worst conditions: who grants a vote, or wins, may die a moment later and come
     back at once, and messages come late by about the length of an election."""
     fair = cluster.network.weather
@@ -152,13 +152,13 @@ def election_storm(cluster: "SimulatedCluster", draw: Random) -> Undo:
     return calm
 
 
-def _crash_briefly(cluster: "SimulatedCluster", draw: Random, victims: "list[Server]") -> None:
+def _crash_briefly(cluster: SimulatedCluster, draw: Random, victims: list[Server]) -> None:
     for server in victims:
         cluster.crash(server)
         cluster.restart_after(server, draw.randrange(1, 60 * MS))
 
 
-def transfer_and_cut(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def transfer_and_cut(cluster: SimulatedCluster, draw: Random) -> Undo:
     """The leader hands over, and is cut off from the other servers before it hears that it worked."""
     leaders = _leaders(cluster)
     for server in leaders:
@@ -176,7 +176,7 @@ def transfer_and_cut(cluster: "SimulatedCluster", draw: Random) -> Undo:
     return lambda: cluster.network.mend(links)
 
 
-def transfer_to_all(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def transfer_to_all(cluster: SimulatedCluster, draw: Random) -> Undo:
     """The leader offers its place to all within moments, so that they stand against each other."""
     for server in _leaders(cluster):
         for name in cluster.names():
@@ -184,7 +184,7 @@ def transfer_to_all(cluster: "SimulatedCluster", draw: Random) -> Undo:
     return None
 
 
-def cut_off_slow_leader(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def cut_off_slow_leader(cluster: SimulatedCluster, draw: Random) -> Undo:
     """The leader's clock is as slow, and those of the others as fast, as leases allow for."""
     bound = cluster.options.drift_ppm_max
     leaders = _leaders(cluster)
@@ -193,15 +193,15 @@ def cut_off_slow_leader(cluster: "SimulatedCluster", draw: Random) -> Undo:
     return isolate_leader(cluster, draw)
 
 
-def pause(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def pause(cluster: SimulatedCluster, draw: Random) -> Undo:
     return _pause(_some(cluster, draw, 1))
 
 
-def pause_leader(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def pause_leader(cluster: SimulatedCluster, draw: Random) -> Undo:
     return _pause(_leaders(cluster))
 
 
-def pause_cut_off_leader(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def pause_cut_off_leader(cluster: SimulatedCluster, draw: Random) -> Undo:
     """The leader sleeps through the election of another, and wakes up cut off from it."""
     leaders = _leaders(cluster)
     resume = _pause(leaders)
@@ -215,7 +215,7 @@ def pause_cut_off_leader(cluster: "SimulatedCluster", draw: Random) -> Undo:
     return end
 
 
-def _pause(victims: "list[Server]") -> Callable[[], None]:
+def _pause(victims: list[Server]) -> Callable[[], None]:
     for server in victims:
         server.pause()
 
@@ -226,7 +226,7 @@ def _pause(victims: "list[Server]") -> Callable[[], None]:
     return resume
 
 
-def slow_disk(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def slow_disk(cluster: SimulatedCluster, draw: Random) -> Undo:
     victims = _some(cluster, draw, draw.randint(1, 2))
     for server in victims:
         server.sync_us_mean = draw.choice((30 * MS, 300 * MS))
@@ -238,15 +238,15 @@ def slow_disk(cluster: "SimulatedCluster", draw: Random) -> Undo:
     return usual
 
 
-def hung_disk(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def hung_disk(cluster: SimulatedCluster, draw: Random) -> Undo:
     return _hang(_some(cluster, draw, draw.randint(1, 3)))
 
 
-def hung_leader(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def hung_leader(cluster: SimulatedCluster, draw: Random) -> Undo:
     return _hang(_leaders(cluster))
 
 
-def _hang(victims: "list[Server]") -> Undo:
+def _hang(victims: list[Server]) -> Undo:
     for server in victims:
         server.disk_hangs = True
 
@@ -257,7 +257,7 @@ def _hang(victims: "list[Server]") -> Undo:
     return answer
 
 
-def full_disk(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def full_disk(cluster: SimulatedCluster, draw: Random) -> Undo:
     victims = _some(cluster, draw, 1)
     for server in victims:
         server.fill_disk()
@@ -269,7 +269,7 @@ def full_disk(cluster: "SimulatedCluster", draw: Random) -> Undo:
     return make_room
 
 
-def drift(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def drift(cluster: SimulatedCluster, draw: Random) -> Undo:
     """Clocks run apart as far as leases allow for."""
     bound = cluster.options.drift_ppm_max
     for server in cluster.running():
@@ -277,7 +277,7 @@ def drift(cluster: "SimulatedCluster", draw: Random) -> Undo:
     return None
 
 
-def corrupt(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def corrupt(cluster: SimulatedCluster, draw: Random) -> Undo:
     """Synced bytes of a server go bad. It notices at its start, stays away, and a new one replaces it."""
     if not cluster.operator.may_lose_a_server():
         return None
@@ -289,18 +289,18 @@ def corrupt(cluster: "SimulatedCluster", draw: Random) -> Undo:
     return None
 
 
-def reconfigure(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def reconfigure(cluster: SimulatedCluster, draw: Random) -> Undo:
     cluster.operator.change_goal(draw)
     return None
 
 
-def reconfigure_hastily(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def reconfigure_hastily(cluster: SimulatedCluster, draw: Random) -> Undo:
     """Two changes are asked for at once, and then the leader is cut off with a minority."""
     cluster.operator.rush(draw)
     return leader_with_one(cluster, draw)
 
 
-def transfer(cluster: "SimulatedCluster", draw: Random) -> Undo:
+def transfer(cluster: SimulatedCluster, draw: Random) -> Undo:
     for server in _leaders(cluster):
         server.transfer(draw.choice(cluster.names()))
     return None
@@ -322,7 +322,7 @@ class Nemesis:
     """Strikes with one of the enabled faults at random times, and undoes it later."""
 
     def __init__(
-        self, cluster: "SimulatedCluster", draw: Random, enabled: tuple[str, ...], gap_us: int
+        self, cluster: SimulatedCluster, draw: Random, enabled: tuple[str, ...], gap_us: int
     ) -> None:
         self._cluster, self._draw = cluster, draw
         self._enabled, self._gap_us = enabled, gap_us
@@ -350,17 +350,17 @@ class Nemesis:
             undo()
 
 
-def _some(cluster: "SimulatedCluster", draw: Random, count: int) -> "list[Server]":
+def _some(cluster: SimulatedCluster, draw: Random, count: int) -> list[Server]:
     running = cluster.running()
     return draw.sample(running, min(count, len(running)))
 
 
-def _leaders(cluster: "SimulatedCluster") -> "list[Server]":
+def _leaders(cluster: SimulatedCluster) -> list[Server]:
     """Every server that takes itself for the leader."""
     return [server for server in cluster.running() if server.is_leader]
 
 
-def _shuffled(cluster: "SimulatedCluster", draw: Random) -> list[str]:
+def _shuffled(cluster: SimulatedCluster, draw: Random) -> list[str]:
     names = cluster.names()
     draw.shuffle(names)
     return names

@@ -22,7 +22,7 @@ SERVERS_MAX = 9
 
 
 class Operator:
-    def __init__(self, cluster: "SimulatedCluster", draw: random.Random, voters: list[str]) -> None:
+    def __init__(self, cluster: SimulatedCluster, draw: random.Random, voters: list[str]) -> None:
         self.goal = set(voters)
         self._cluster = cluster
         self._draw = draw
@@ -81,7 +81,7 @@ class Operator:
             self._next_step(leader, status.config)
         self._cluster.scheduler.after(LOOK_US, self._look)
 
-    def _leaders(self) -> "list[Server]":
+    def _leaders(self) -> list[Server]:
         return [server for server in self._cluster.running() if server.is_leader and not server.paused]
 
     def _settle(self, config: Config) -> None:
@@ -93,7 +93,7 @@ class Operator:
             if not member and self._draw.random() < 0.1:
                 self._cluster.retire(name)
 
-    def _next_step(self, leader: "Server", config: Config) -> None:
+    def _next_step(self, leader: Server, config: Config) -> None:
         members = {member.id for member in config.members}
         for name in sorted(self._lost & members):
             leader.change(Change(ChangeKind.REMOVE, name))

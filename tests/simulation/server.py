@@ -32,7 +32,7 @@ INCOMING, OUTGOING = "tmp-incoming", "tmp-snapshot"
 
 
 class Server:
-    def __init__(self, name: str, cluster: "SimulatedCluster", draw: random.Random) -> None:
+    def __init__(self, name: str, cluster: SimulatedCluster, draw: random.Random) -> None:
         options = cluster.options
         self.name = name
         self.disk = Disk()

@@ -21,7 +21,7 @@ HAND_OVER, WATCHED = 9, 20
 
 
 class Trial:
-    def __init__(self, cluster: "SimulatedCluster", draw: Random) -> None:
+    def __init__(self, cluster: SimulatedCluster, draw: Random) -> None:
         self.draw = draw
         self._cluster = cluster
         self._election_us = cluster.options.election_us
@@ -39,17 +39,17 @@ class Trial:
     def _term(self) -> int:
         return max(it.current.term for it in self.voters if it.node)
 
-    def current_leader(self) -> "Server":
+    def current_leader(self) -> Server:
         leaders = [it for it in self.voters if it.is_leader]
         if not leaders:
             raise Violation("liveness", "there is no leader")
         return max(leaders, key=lambda it: it.current.term)
 
-    def slow_down(self, servers: "list[Server]", timeouts: float) -> None:
+    def slow_down(self, servers: list[Server], timeouts: float) -> None:
         for server in servers:
             server.stall_us = int(timeouts * self._election_us)
 
-    def cut(self, from_: "list[Server]", to: "list[Server]") -> None:
+    def cut(self, from_: list[Server], to: list[Server]) -> None:
         self._cluster.network.cut(between([it.name for it in from_], [it.name for it in to]))
 
     def wait(self, timeouts: float, *, writes: bool = False) -> None:
@@ -60,7 +60,7 @@ class Trial:
                 client.once("k1", model.PUT)
             scheduler.run_until(min(end_us, scheduler.now_us + self._election_us // 2))
 
-    def expect_new_leader(self, unfit: "list[Server]", within: float = HAND_OVER) -> None:
+    def expect_new_leader(self, unfit: list[Server], within: float = HAND_OVER) -> None:
         self.wait(within, writes=self.draw.random() < 0.5)
         if (leader := self.current_leader()) in unfit:
             raise Violation("liveness", f"{leader.name} still leads after {within} election timeouts")
@@ -77,7 +77,7 @@ class Trial:
         if (count := self._term() - self._terms_before) > count_max:
             raise Violation("stability", f"{count} elections, and {count_max} would do")
 
-    def expect_known_as_sick(self, sick: "list[Server]") -> None:
+    def expect_known_as_sick(self, sick: list[Server]) -> None:
         for peer in self.current_leader().current.status().peers:
             if peer.heard_ticks_ago > self._cluster.options.election_ticks:
                 raise Violation("liveness", f"{peer.id} passes for dead")
@@ -93,7 +93,7 @@ class Trial:
         self.expect_known_as_sick([])
 
 
-def _stall(trial: Trial, sick: "list[Server]") -> None:
+def _stall(trial: Trial, sick: list[Server]) -> None:
     if trial.draw.random() < 0.6:
         for server in sick:
             server.disk_hangs = True

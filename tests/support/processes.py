@@ -181,7 +181,7 @@ def read_proc(pid: int | str, name: str) -> str:
     """A file of /proc/PID. It is empty if the process has gone, which it may at any moment."""
     try:
         return Path(f"/proc/{pid}/{name}").read_text(errors="replace")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ""
 
 

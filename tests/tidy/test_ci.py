@@ -15,7 +15,7 @@ FIRST = "minimal" if os.geteuid() == 0 else "test"
 
 
 @pytest.fixture
-def ci(tmp_path: Path) -> "Runner":
+def ci(tmp_path: Path) -> Runner:
     return Runner(tmp_path)
 
 

@@ -349,7 +349,7 @@ def route_of(method: str, path: str) -> Route | None:
     sample = "/".join("x" if part.startswith(":") else part for part in path.split("/"))
     try:
         route, _ = RouteTable(ROUTES).route(method, sample)
-    except (NotFound, MethodNotAllowed):
+    except NotFound, MethodNotAllowed:
         return None
     return route if _swallows_nothing(route.path, path) else None
 

@@ -12,7 +12,7 @@ The modules import no library. Supervisors and sidecars load none of them.
 """
 
 from collections.abc import Mapping
-from typing import Annotated, Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple
 
 Json = dict[str, Any]
 """An object without a type: a request, a part that is stored as it is sent, or another program's document."""
@@ -38,10 +38,8 @@ Base64 = Annotated[str, Schema("base64")]
 Duration = Annotated[str, Schema("duration")]
 Time = Annotated[str, Schema("time")]
 
-_Answer = TypeVar("_Answer", bound=Mapping[str, object])
 
-
-def omit_empty(answer: _Answer, *keys: str) -> _Answer:
+def omit_empty[Answer: Mapping[str, object]](answer: Answer, *keys: str) -> Answer:
     """Deletes those of `keys` whose values are empty, zero or false, as Go's `omitempty` does."""
     for key in keys:
         if not answer[key]:

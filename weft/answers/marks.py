@@ -5,9 +5,7 @@
 
 from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
-from typing import Annotated, Any, NamedTuple, NotRequired, Required, TypeVar, get_args, get_origin
-
-T = TypeVar("T")
+from typing import Annotated, Any, NamedTuple, NotRequired, Required, get_args, get_origin
 
 NEEDED = object()
 """OpenAPI requires the field in a request. Its handler refuses an empty one, in Consul's words."""
@@ -73,7 +71,7 @@ class Reading(NamedTuple):
     refuses: Mapping[str, str] = MappingProxyType({})  # keys that must be empty, with the reason
     is_lenient: bool = False  # unknown keys are ignored
 
-    def __call__(self, kind: type[T]) -> type[T]:
+    def __call__[T](self, kind: type[T]) -> type[T]:
         """Decorates a `TypedDict` with these options. Its subclasses do not inherit them."""
         kind.reading = self  # type: ignore[attr-defined]
         return kind
@@ -86,6 +84,6 @@ def unwrap(hint: Any) -> tuple[Any, tuple[Any, ...]]:
     return (hint.__origin__, hint.__metadata__) if get_origin(hint) is Annotated else (hint, ())
 
 
-def find(marks: tuple[Any, ...], kind: type[T]) -> T | None:
+def find[T](marks: tuple[Any, ...], kind: type[T]) -> T | None:
     """Returns the outermost mark of this kind."""
     return next((mark for mark in reversed(marks) if isinstance(mark, kind)), None)

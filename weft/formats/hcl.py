@@ -132,19 +132,17 @@ class _Token(NamedTuple):
 
 
 _BLANK = r"[\ \t\r\n]+|\#[^\n]*|//[^\n]*|/\*.*?\*/"
-# The never-matching `|(?!)` in the patterns below works around a bug in Python before 3.11.5: a possessive
-# group whose last repetition fails leaves a wrong position. Servers must parse alike on every Python.
 _JSON_BEGIN = re.compile(rf"(?>{_BLANK})*+[{{\[]", re.DOTALL)
 _JSON_STRING = re.compile(r'"(?:[^"\\]|\\.)*+"?')
 # Matches an interpolation, ${...}. Its content is literal text, and may contain quotes.
-_INTERPOLATION = r"\$\{(?:[^{}]|\{(?:[^{}]|\{[^{}]*+\}|(?!))*+\}|(?!))*+\}"
+_INTERPOLATION = r"\$\{(?:[^{}]|\{(?:[^{}]|\{[^{}]*+\})*+\})*+\}"
 _FLAT_INTERPOLATION = r"\$\{[^}\n]*\}"
 
 
 def _token_pattern(gap: str, letter: str) -> re.Pattern[str]:
     return re.compile(
         rf"""(?P<blank>{_BLANK})
-          | (?P<string>"(?:[^"\\\n$]|\\.|\$(?!\{{)|{gap}|(?!))*+")
+          | (?P<string>"(?:[^"\\\n$]|\\.|\$(?!\{{)|{gap})*+")
           | (?P<heredoc><<(?P<indented>-?)(?P<mark>\w+)\r?\n
                 (?P<body>.*?)^(?P<margin>[\ \t]*)(?P=mark)[\ \t]*$)
           | (?P<number>[-+]?(?:0[xX][0-9a-fA-F]+|(?:[0-9]++\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?)(?![\w.]))

@@ -1,9 +1,7 @@
 """Sans-IO. Key spelling and type checks, shared by all readers of JSON objects."""
 
 from collections.abc import Callable, Mapping
-from typing import TypeVar
 
-T = TypeVar("T")
 _TYPE_NAMES = {str: "a string", int: "an integer", bool: "true or false", list: "a list", dict: "an object"}
 
 
@@ -12,7 +10,7 @@ def canonical_key(key: str) -> str:
     return key.replace("_", "").lower()
 
 
-def require_type(value: object, kind: type[T], error: type[Exception], label: str) -> T:
+def require_type[T](value: object, kind: type[T], error: type[Exception], label: str) -> T:
     """Returns the value, or the zero of `kind` for null. Raises `error` for a value of another type."""
     if value is None:
         return kind()

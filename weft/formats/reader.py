@@ -8,7 +8,7 @@ misspelt security setting never falls back to its default.
 from collections.abc import Callable, Mapping
 from functools import cache, cached_property, partial
 from types import NoneType, UnionType
-from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Any, Literal, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
 
 from ..answers import Duration, Schema
 from ..answers.marks import (
@@ -27,7 +27,6 @@ from ..kernel.errors import UsageError
 from .json_body import INTEGER_MAX, LIST_ITEMS_MAX, TEXT_CHARS_MAX, Undecodable, decode_json, decode_object
 from .json_fields import by_canonical_key, canonical_key, require_type
 
-T = TypeVar("T")
 Reader = Callable[[Any, str], Any]
 """Takes a JSON value and its path. Returns the type's zero for null."""
 
@@ -39,7 +38,7 @@ class RefusedField(UsageError):
     """Expected. A key that `Reading.refuses` names has a value."""
 
 
-def read(kind: type[T], raw: object, path: str = "") -> T:
+def read[T](kind: type[T], raw: object, path: str = "") -> T:
     """Raises Undecodable, RefusedField, and the errors of a `ReadBy`."""
     return cast(T, _reader(cast(Any, kind))(raw, path))
 

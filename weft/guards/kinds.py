@@ -13,7 +13,7 @@ from ..proxy_rules.claims import claims_of
 class Guard:
     """An access condition that a call must meet, such as a valid JWT. Its `str` is a noun phrase."""
 
-    def implies(self, other: "Guard") -> bool:
+    def implies(self, other: Guard) -> bool:
         """Whether each call that passes this guard surely passes the other."""
         return self == other
 
@@ -59,7 +59,7 @@ class Permissions(Guard):
             for allow_rule, denies in self._allow_rules().items()
         )
 
-    def _is_narrower(self, other: "Permissions") -> bool:
+    def _is_narrower(self, other: Permissions) -> bool:
         pairs = zip(self.encoded, other.encoded, strict=True)
         return all(
             _is_within(*((own, theirs) if is_allow else (theirs, own)))

@@ -24,7 +24,7 @@ def peer_uid(ours: socket.socket) -> int | None:
             kernel.send(_QUERY.pack(_QUERY.size, _BY_FAMILY, _REQUEST, *query))
             answer = kernel.recv(_ANSWER_BYTES, socket.MSG_DONTWAIT)
         kind, found_ports, uid, inode = _ANSWER.unpack_from(answer)
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return None
     # A closed socket lingers with the uid 0 and no inode. Without any, the kernel names a listener instead.
     return int(uid) if kind == _BY_FAMILY and inode and found_ports == ports else None

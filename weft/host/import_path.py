@@ -47,7 +47,7 @@ def python_command() -> list[str]:
     return [sys.executable, "-P"] if _is_local("") else [sys.executable]
 
 
-def without_working_directory(environment: "Mapping[str, str]") -> dict[str, str]:
+def without_working_directory(environment: Mapping[str, str]) -> dict[str, str]:
     """Returns a copy of `environment` for a Weft subprocess, which must not import an application's modules.
 
     PYTHONPATH loses the working directory and all relative entries, except the folder of Weft itself.

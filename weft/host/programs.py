@@ -32,7 +32,7 @@ def installed_command() -> list[str]:
     return words[-1:] if is_linked else words
 
 
-async def start_process(command: Sequence[str], **options: Any) -> "subprocess.Popen[bytes]":
+async def start_process(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
     """Starts a child process from a thread, and returns its Popen. Raises OSError. A thread cannot be
     cancelled. So on cancellation, this waits for the child to start and then kills it."""
     starting = asyncio.get_running_loop().run_in_executor(

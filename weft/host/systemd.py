@@ -41,7 +41,7 @@ def _send(address: str, message: bytes, descriptors: Sequence[int], timeout_s: f
         try:
             manager.connect("\0" + address[1:] if address[0] == "@" else address)
             socket.send_fds(manager, [message], descriptors)
-        except (BlockingIOError, TimeoutError):
+        except BlockingIOError, TimeoutError:
             return False
     return True
 

@@ -45,7 +45,7 @@ def parse_jwk(jwk: object) -> PublicKey | None:
     jwt = pyjwt()
     try:
         key = jwt.PyJWK({**jwk, "alg": legacy_alg_name(jwk.get("alg"))}).key
-    except (jwt.PyJWTError, ValueError, TypeError, AttributeError, KeyError, NotImplementedError):
+    except jwt.PyJWTError, ValueError, TypeError, AttributeError, KeyError, NotImplementedError:
         return None
     # Refuse shared secrets and private keys: anybody who can read the key set could sign with them.
     return key if isinstance(key, PublicKey) and not is_weak(key) else None
@@ -55,7 +55,7 @@ def unverified_header(token: str) -> dict[str, Any] | None:
     jwt = pyjwt()
     try:
         return dict(jwt.get_unverified_header(token))
-    except (jwt.PyJWTError, ValueError, RecursionError):
+    except jwt.PyJWTError, ValueError, RecursionError:
         return None
 
 
@@ -74,8 +74,8 @@ def verified_claims(token: str, algorithm: str, keys: Iterable[PublicKey]) -> di
         try:
             bound = _bound_key(jwt.get_algorithm_by_name(algorithm).to_jwk(key), algorithm)
             return dict(jwt.decode(token, bound, algorithms=[algorithm], options=_SIGNATURE_ONLY))
-        except (jwt.InvalidAlgorithmError, jwt.InvalidSignatureError, jwt.InvalidKeyError, AttributeError):
+        except jwt.InvalidAlgorithmError, jwt.InvalidSignatureError, jwt.InvalidKeyError, AttributeError:
             continue  # the last two mean a key of another curve or kind
-        except (jwt.PyJWTError, ValueError, TypeError, RecursionError):
+        except jwt.PyJWTError, ValueError, TypeError, RecursionError:
             break
     return None

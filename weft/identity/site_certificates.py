@@ -5,11 +5,9 @@ Gateways pick by this rule at each handshake, and the registry reports by it. Ti
 
 from collections.abc import Collection, Iterable
 from functools import lru_cache
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from cryptography import x509
-
-T = TypeVar("T")
 
 # A certificate is ending in the last quarter of its life, but for at most two weeks. Renewals come earlier.
 # The alert WeftSiteCertificateExpiring has the same figures.
@@ -49,7 +47,7 @@ def parse_leaf(chain_pem: str) -> Leaf:
             for extension in first.extensions
             if isinstance(extension.value, x509.SubjectAlternativeName)
         ]
-    except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, x509.InvalidVersion):
+    except ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, x509.InvalidVersion:
         return Leaf()
     return Leaf(
         tuple(name.lower() for alt_names in found for name in alt_names.get_values_for_type(x509.DNSName)),
@@ -66,7 +64,7 @@ def covers_host(names: Collection[str], host: str) -> bool:
     return host in names or wildcard_of(host) in names
 
 
-class Candidate(NamedTuple, Generic[T]):
+class Candidate[T](NamedTuple):
     """One of a port's certificates. A spare is one that the port's listeners do not name."""
 
     value: T
@@ -84,7 +82,7 @@ class Candidate(NamedTuple, Generic[T]):
         return is_valid, not self.is_spare, float("inf") if is_sound else self.leaf.not_after
 
 
-class CertificateSelector(Generic[T]):
+class CertificateSelector[T]:
     """The certificates of one port, in the order of its listeners."""
 
     def __init__(self, offers: Iterable[Candidate[T]]) -> None:

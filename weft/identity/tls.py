@@ -8,7 +8,6 @@ import ssl
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
 from ..host.linux import memfd_create
 from ..kernel.errors import ConfigError
@@ -77,13 +76,7 @@ def load_ca_file(context: ssl.SSLContext, path: Path, option: str) -> None:
 
 def peer_chain(tls: ssl.SSLObject | ssl.SSLSocket) -> list[bytes]:
     """Returns the peer's certificates as DER, leaf first. `tls` is the `ssl_object` of a transport."""
-    if hasattr(tls, "get_unverified_chain"):  # public from Python 3.13
-        return list(tls.get_unverified_chain())
-    inner: Any = tls._sslobj  # type: ignore[union-attr]  # 3.11 and 3.12 have it under this name
-    return [certificate.public_bytes(_DER) for certificate in inner.get_unverified_chain() or ()]
-
-
-_DER = 2  # _ssl.ENCODING_DER
+    return list(tls.get_unverified_chain())
 
 
 def _context(

@@ -14,14 +14,11 @@ from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from functools import cache, partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakSet
 
 from .addresses import is_ip
 from .troubles import SLOW_S, TROUBLES, Part
-
-T = TypeVar("T")
-D = TypeVar("D")
 
 THREAD_NAME = "weft blocking"
 IDLE_S = 15.0  # a thread ends after this long without work
@@ -53,7 +50,7 @@ class Threads(Executor):
             now = time.monotonic()
             return now - min(self._running.values(), default=now)
 
-    def submit(self, work: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, work: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         future: Future[T] = Future()
         future.add_done_callback(self._forget)
         with self._changed:
@@ -113,7 +110,7 @@ def _thread_of(_directory: Path) -> Threads:
     return Threads(1)
 
 
-def on_disk(directory: Path, work: Callable[..., T], *args: Any) -> asyncio.Future[T]:
+def on_disk[T](directory: Path, work: Callable[..., T], *args: Any) -> asyncio.Future[T]:
     """Runs the blocking call `work` in the thread that serves `directory`.
 
     For a write that must be retried after a failure, use a `Saver`.
@@ -126,7 +123,7 @@ def on_disk(directory: Path, work: Callable[..., T], *args: Any) -> asyncio.Futu
     return asyncio.get_running_loop().run_in_executor(_thread_of(directory), watched)
 
 
-async def on_disk_or(default: D, directory: Path, work: Callable[..., T], *args: Any) -> T | D:
+async def on_disk_or[D, T](default: D, directory: Path, work: Callable[..., T], *args: Any) -> T | D:
     """Like `on_disk`, but returns `default` if the disk is slow."""
     if (left_s := SLOW_S - _thread_of(directory).stuck_s) <= 0:
         return default

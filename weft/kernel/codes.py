@@ -93,5 +93,5 @@ def from_headers(headers: Mapping[str, str]) -> Coded:
         return UNCODED
     try:
         return parse(headers[HEADER], json.loads(headers.get(FACTS_HEADER, "{}")))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return parse(headers[HEADER])

@@ -11,7 +11,7 @@ import re
 import socket
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import Any
 
 from aiohappyeyeballs import AddrInfoType, start_connection
 
@@ -20,14 +20,13 @@ from .addresses import is_ip
 HEAD_START_S = 0.25  # the delay between two addresses (RFC 8305 section 5), as in aiohttp and grpcio
 
 Addresses = Sequence[AddrInfoType]
-AnyProtocol = TypeVar("AnyProtocol", bound=asyncio.BaseProtocol)
 
 
 async def resolve_host(host: str, port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> Addresses:
     return await asyncio.get_running_loop().getaddrinfo(host, port, type=kind)
 
 
-async def create_connection(
+async def create_connection[AnyProtocol: asyncio.BaseProtocol](
     factory: Callable[[], AnyProtocol], host: str, port: int, *, among: Addresses | None = None, **tls: Any
 ) -> tuple[asyncio.Transport, AnyProtocol]:
     """Like `loop.create_connection`. Connecting to an IP address needs no thread and no task.

@@ -1,13 +1,9 @@
 """Sans-IO. A cache with two bounds: its bytes and its entries."""
 
 from collections import OrderedDict
-from typing import Generic, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
-class LruCache(Generic[K, V]):
+class LruCache[K, V]:
     """Evicts the least recently used entries above either bound."""
 
     def __init__(self, bytes_max: int, entries_max: int) -> None:

@@ -4,9 +4,8 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Iterable
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 SLICE_S = 0.003
 BATCH = 16  # the most tasks of one kind that proceed in a turn; their work may go on in the next
 
@@ -93,7 +92,7 @@ def in_step(pause_s: float) -> float:
     return round((now + pause_s) / STEP_S) * STEP_S - now
 
 
-async def collect_in_slices(items: Iterable[T]) -> list[T]:
+async def collect_in_slices[T](items: Iterable[T]) -> list[T]:
     result = []
     ends = time.monotonic() + SLICE_S
     for item in items:
@@ -153,7 +152,7 @@ class LoopLag:
     def has_stalled(self, within_s: float) -> bool:
         return time.monotonic() - self._stalled_at < within_s
 
-    def timeout(self, seconds: float) -> "_Timeout":
+    def timeout(self, seconds: float) -> _Timeout:
         """Like `asyncio.timeout`, but on the clock `responsive_time_s`."""
         return _Timeout(self, self.responsive_time_s() + seconds)
 

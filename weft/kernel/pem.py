@@ -141,7 +141,7 @@ def _der_key(data: bytes, label: str) -> bytes:
         key = forms.load_der_private_key(data, None)
     except TypeError:  # the key needs a password
         raise _encrypted_key_error(label) from None
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise ConfigError(f"{label}: is not a private key; specify a PEM private key file") from None
     return key.private_bytes(forms.Encoding.PEM, forms.PrivateFormat.PKCS8, forms.NoEncryption())
 

@@ -227,7 +227,7 @@ def svid_of_pem(pem: bytes, now: float) -> Svid:
 def _issuer_key_id(leaf: x509.Certificate) -> bytes:
     try:
         names = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
-    except (x509.ExtensionNotFound, ValueError):
+    except x509.ExtensionNotFound, ValueError:
         return b""
     return names.key_identifier or b""
 

@@ -263,7 +263,7 @@ class Session:
         if self._outbox is not None:
             self._outbox.put_nowait(mesh_pb2.SubscribeRequest(data_plane=data_plane))
 
-    def _stub(self) -> "mesh_pb2_grpc.MeshAsyncStub":
+    def _stub(self) -> mesh_pb2_grpc.MeshAsyncStub:
         if self._channel is None:
             pinned = grpc.ssl_channel_credentials(root_certificates=self._root)
             timeout_s = opening_timeout_s(

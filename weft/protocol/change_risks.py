@@ -25,7 +25,7 @@ ALWAYS_REFUSED = frozenset({Risk.DRIFT, Risk.TAKEOVER, Risk.EMPTY})
 """These harm what the folder's author has not edited. The others need `--strict`."""
 
 
-def apply_error(warnings: Iterable["Finding"], accepted: Collection[str], *, strict: bool) -> str:
+def apply_error(warnings: Iterable[Finding], accepted: Collection[str], *, strict: bool) -> str:
     """Returns why an apply of a folder with these warnings is refused, or ""."""
     refused = [
         warning

@@ -52,15 +52,15 @@ class Lineage(NamedTuple):
     def to_text(self) -> str:
         return f"{self.trust_domain}/{self.branch}/{self.restored_ms}"
 
-    def is_rival_of(self, other: "Lineage") -> bool:
+    def is_rival_of(self, other: Lineage) -> bool:
         """Whether the two are different incarnations of one cluster: same trust domain, other restore id."""
         return self.trust_domain == other.trust_domain and self.branch != other.branch
 
-    def supersedes(self, other: "Lineage") -> bool:
+    def supersedes(self, other: Lineage) -> bool:
         """Whether this is a later restore or recovery of the same cluster as `other`."""
         return self.is_rival_of(other) and self.restored_ms > other.restored_ms
 
-    def after_meeting(self, other: "Lineage") -> "Lineage":
+    def after_meeting(self, other: Lineage) -> Lineage:
         """Returns the value that a client remembers after a server has sent `other`.
 
         That is `other` if it was restored later or has another trust domain, and is not empty. Otherwise it

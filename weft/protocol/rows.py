@@ -26,7 +26,7 @@ class Row(NamedTuple):
         return self.service, self.instance_key, self.ports
 
     @classmethod
-    def from_json(cls, fields: list[Any]) -> "Row":
+    def from_json(cls, fields: list[Any]) -> Row:
         service, instance_key, ports, likeness = fields
         return cls(service, instance_key, tuple(ports), likeness)
 
@@ -36,7 +36,7 @@ class Rows(NamedTuple):
     listener_ports: tuple[int, ...] = ()
     by_host: Mapping[str, Row] = {}
 
-    def changes_since(self, old: "Rows") -> dict[str, Any]:
+    def changes_since(self, old: Rows) -> dict[str, Any]:
         """Returns the JSON with which `changed` turns `old` into these rows."""
         return {
             "version": self.version,
@@ -45,7 +45,7 @@ class Rows(NamedTuple):
             "removed": list(old.by_host.keys() - self.by_host.keys()),
         }
 
-    def changed(self, changes: Mapping[str, Any]) -> "Rows":
+    def changed(self, changes: Mapping[str, Any]) -> Rows:
         by_host = {**self.by_host, **{host: Row.from_json(row) for host, row in changes["set"].items()}}
         for host in changes["removed"]:
             del by_host[host]

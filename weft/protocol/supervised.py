@@ -26,5 +26,5 @@ def further_check_id(row_id: str) -> str:
     return f"service:{row_id}:instance"
 
 
-def is_further_row(entry: "ServiceEntry") -> bool:
+def is_further_row(entry: ServiceEntry) -> bool:
     return any(check["CheckID"] == further_check_id(entry["Service"]["ID"]) for check in entry["Checks"])

@@ -21,10 +21,10 @@ class Cost(NamedTuple):
     routes: int = 0
     targets: int = 0
 
-    def plus(self, other: "Cost") -> "Cost":
+    def plus(self, other: Cost) -> Cost:
         return Cost(self[0] + other[0], self[1] + other[1], self[2] + other[2])
 
-    def share_of(self, budget: "Cost") -> float:
+    def share_of(self, budget: Cost) -> float:
         """Returns the largest fraction of `budget` that any field uses. Above 1 means over budget."""
         return max(self[0] / budget[0], self[1] / budget[1], self[2] / budget[2])
 

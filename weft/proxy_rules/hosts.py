@@ -1,12 +1,9 @@
 """The host patterns of an ingress gateway."""
 
 from collections.abc import Mapping
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class HostTable(Generic[T]):
+class HostTable[T]:
     """Finds a host as Envoy does: by its name, the longest `*.suffix`, the longest `prefix.*`, then `*`."""
 
     def __init__(self, by_pattern: Mapping[str, T]) -> None:

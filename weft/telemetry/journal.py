@@ -26,7 +26,7 @@ def is_journal(stream: TextIO | None) -> bool:
         return False
     try:
         status = os.fstat(stream.fileno())
-    except (OSError, ValueError):  # closed, or in memory
+    except OSError, ValueError:  # closed, or in memory
         return False
     return named == f"{status.st_dev}:{status.st_ino}"
 

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode, urlsplit
 
 import click
@@ -57,7 +57,6 @@ BLOCK_BYTES = 256 * 1024
 ROWS_HIDDEN = "some rows are hidden: the token may not read them"
 NO_TOKEN = "no token was given: set WEFT_HTTP_TOKEN_FILE or --token-file"
 UPGRADE = f"upgrade the servers, and any agent between (to {PREVIOUS_RELEASE} first, if they are older)"
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class ApiError(UsageError):
@@ -143,17 +142,17 @@ class ApiClient:
         remedy = self.local_secret and self.local_secret.remedy
         return f"no token was given: {remedy}, or give --token-file" if remedy else self.no_token
 
-    def with_local_secret(self, local: "LocalSecret") -> "ApiClient":
+    def with_local_secret(self, local: LocalSecret) -> ApiClient:
         api = copy.copy(self)
         api.local_secret = local
         return api
 
-    def with_token(self, token: str) -> "ApiClient":
+    def with_token(self, token: str) -> ApiClient:
         if self.local_secret and token in ("", self.token):  # it may still have to look
             return copy.copy(self)
         return ApiClient(self._address, token, self._ca_file, timeout_s=self._timeout_s, cluster=self.cluster)
 
-    def without_token(self) -> "ApiClient":
+    def without_token(self) -> ApiClient:
         """Returns a copy of this client for logging in. It sends no token, not even the saved one.
 
         Its errors do not suggest giving a token.
@@ -164,7 +163,7 @@ class ApiClient:
         api.no_token = ""
         return api
 
-    def login_client(self) -> "ApiClient":
+    def login_client(self) -> ApiClient:
         """Returns the client of the cluster that issues this cluster's logins. Raises ConfigError."""
         name = self.cluster and cluster_store.find(self.cluster).login_at
         if not name:
@@ -179,13 +178,13 @@ class ApiClient:
             name: value for name, value in (variables | {TOKEN_VARIABLES[0]: self.token}).items() if value
         }
 
-    def fresh_copy(self, timeout_s: float) -> "ApiClient":
+    def fresh_copy(self, timeout_s: float) -> ApiClient:
         api = ApiClient(self._address, self._token, self._ca_file, timeout_s=timeout_s, cluster=self.cluster)
         api.local_secret = self.local_secret
         api._awaits_start = self._awaits_start
         return api
 
-    def without_waiting(self) -> "ApiClient":
+    def without_waiting(self) -> ApiClient:
         """Returns a copy whose PUTs do not wait for a starting registry. The caller retries by itself."""
         api = copy.copy(self)
         api._awaits_start = False
@@ -325,7 +324,7 @@ class ApiClient:
         while True:
             try:
                 return connection.connect()
-            except (ConnectionRefusedError, FileNotFoundError):
+            except ConnectionRefusedError, FileNotFoundError:
                 if time.monotonic() >= ends:
                     raise
             if not has_warned:
@@ -386,28 +385,28 @@ def _request_target(path: str, query: Mapping[str, Any] | None) -> str:
     return quote(path) + (f"?{urlencode(query, doseq=True)}" if query else "")
 
 
-def api_options(function: F) -> F:
+def api_options[F: Callable[..., Any]](function: F) -> F:
     """Adds `--http-addr`, `--cluster` and the flags of token and CA, given to the command as `api`."""
     return _registry_options(function, "api", lambda make: make()[0])
 
 
-def lazy_api_options(function: F) -> F:
+def lazy_api_options[F: Callable[..., Any]](function: F) -> F:
     """Like `api_options`, but the command gets `connect`, a function that builds the client. Calling
     `connect` may raise click's UsageError."""
     return _registry_options(function, "connect", lambda make: lambda: make()[0])
 
 
-def multi_cluster_options(function: F) -> F:
+def multi_cluster_options[F: Callable[..., Any]](function: F) -> F:
     """Like `lazy_api_options`, but `--cluster` may name several, and `connect` returns a list."""
     return _registry_options(function, "connect", lambda make: make, takes_several=True)
 
 
-def api_list_options(function: F) -> F:
+def api_list_options[F: Callable[..., Any]](function: F) -> F:
     """Adds the connection options of `api_options`, but `--cluster` may name several, and `api` is a list."""
     return _registry_options(function, "api", lambda make: make(), takes_several=True)
 
 
-def _registry_options(
+def _registry_options[F: Callable[..., Any]](
     function: F,
     name: str,
     give: Callable[[Callable[[], list[ApiClient]]], Any],
@@ -540,7 +539,7 @@ def _legacy_address(context: click.Context, name: str) -> str:
     return ""
 
 
-def _meta_option(
+def _meta_option[F: Callable[..., Any]](
     name: str, flag: str, metavar: str, help_text: str, variables: tuple[str, ...]
 ) -> Callable[[F], F]:
     def remember(context: click.Context, _option: click.Parameter, value: str | None) -> None:

@@ -53,7 +53,7 @@ def read() -> dict[str, Cluster]:
         clusters = {name: Cluster(**fields) for name, fields in document["clusters"].items()}
         if all(isinstance(value, str) for cluster in clusters.values() for value in cluster):
             return clusters
-    except (AttributeError, KeyError, TypeError):
+    except AttributeError, KeyError, TypeError:
         pass
     raise ConfigError(f"{label}: invalid format; remove it and add the clusters again")
 

@@ -1,13 +1,11 @@
 """Writes that follow a read. Each sends the index that it has read, so that it cannot undo another write."""
 
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from weft.kernel.codes import Code
 
 from .api import ApiError
-
-T = TypeVar("T")
 
 ATTEMPTS_MAX = 3
 
@@ -17,7 +15,7 @@ def if_unchanged(row: Mapping[str, Any] | None) -> dict[str, str]:
     return {"cas": str(row["ModifyIndex"] if row else 0)}
 
 
-def repeat_if_changed(read_and_write: Callable[[], T]) -> T:
+def repeat_if_changed[T](read_and_write: Callable[[], T]) -> T:
     """Runs the function again if another write came between its read and its write. Raises its errors."""
     for _ in range(ATTEMPTS_MAX - 1):
         try:

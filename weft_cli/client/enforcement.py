@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 import click
 
@@ -27,8 +27,6 @@ ROUTE = "/v1/mesh/enforcement"
 _HELP = f"Exit 6 if a loss of access is not confirmed everywhere within {REQUIRED_WAIT_S:g} s.  [default: on]"
 _ANY_REMEDY = "weft operator remove-agent NODE, or weft services deregister ID"
 _KEY = "weft.enforcement"
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class NotConfirmed(click.ClickException):
@@ -63,7 +61,7 @@ def _outcome() -> _Outcome:
     return outcome
 
 
-def enforced_option(command: F) -> F:
+def enforced_option[F: Callable[..., Any]](command: F) -> F:
     """Makes the command fail, after all its work, if it has called `warn_unenforced` or `warn_remaining`."""
 
     @functools.wraps(command)

@@ -142,7 +142,7 @@ def user_file(uid: int, entry: str) -> Path:
     return USERS / str(uid) / f"{quote(entry, safe='')}.token"
 
 
-def _fetch_machine(api: ApiClient) -> "LocalMachine | None":
+def _fetch_machine(api: ApiClient) -> LocalMachine | None:
     """Returns None if the registry has no local secrets for us. Raises WeftError if it cannot answer."""
     try:
         machine: LocalMachine = api.get(ROUTE)
@@ -155,7 +155,7 @@ def _fetch_machine(api: ApiClient) -> "LocalMachine | None":
     return machine if Path(str(key_file)).name == KEY_FILE else None
 
 
-def _read_key(machine: "LocalMachine") -> str:
+def _read_key(machine: LocalMachine) -> str:
     """Returns "" if this user may not read the key. Raises ConfigError for a key that others may read."""
     path = Path(machine["KeyFile"])
     return read_token(path) if os.access(path, os.R_OK) else ""

@@ -22,6 +22,6 @@ def complete_instances(_context: click.Context, _parameter: click.Parameter, inc
 def _names_with_prefix(incomplete: str, path: str) -> list[str]:
     try:
         names: Iterable[str] = from_environment(timeout_s=TIMEOUT_S).get(path)
-    except (WeftError, click.ClickException, ValueError):
+    except WeftError, click.ClickException, ValueError:
         return []
     return sorted(name for name in names if name.startswith(incomplete))

@@ -54,7 +54,7 @@ class Callback:
         if self._has_arrived:
             self._responded.wait(RESPONSE_S)
 
-    def serve(self, request: "_Handler") -> None:
+    def serve(self, request: _Handler) -> None:
         path, _, text = request.path.partition("?")
         query = dict(parse_qsl(text))
         is_ours = self._state and hmac.compare_digest(query.get("state", "").encode(), self._state.encode())

@@ -24,11 +24,11 @@ def instance_and_sidecar_ids(api: ApiClient, service_id: str) -> list[str]:
     return [service_id, *proxies]
 
 
-def _proxy_destination(row: "Service") -> tuple[str, str]:
+def _proxy_destination(row: Service) -> tuple[str, str]:
     proxy = row.get("Proxy", {})
     return proxy.get("DestinationServiceName", ""), proxy.get("DestinationServiceID", "")
 
 
-def intention_source(row: "Intention") -> str:
+def intention_source(row: Intention) -> str:
     """The source of one of the API's intentions, as the command line spells it."""
     return format_source(row["SourceName"], row.get("SourcePeer", ""), row.get("SourceSamenessGroup", ""))

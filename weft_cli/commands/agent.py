@@ -210,7 +210,7 @@ def command(**params: Any) -> None:
     serve(lambda: AgentProcess.start(settings), _print_banner, params["ready_file"])
 
 
-def build_settings(params: dict[str, Any]) -> "AgentSettings":
+def build_settings(params: dict[str, Any]) -> AgentSettings:
     """Builds the agent's settings from the command's options. Raises ConfigError if they conflict."""
     from registry.agent_sync.callers import DownPolicy
     from registry.agent_sync.server_client import Trust
@@ -257,7 +257,7 @@ def _join_token(params: dict[str, Any]) -> str:
         return "" if (params["data_dir"] / FILE).exists() else read_token(file)
 
 
-def _https_settings(params: dict[str, Any]) -> "HttpsSettings | None":
+def _https_settings(params: dict[str, Any]) -> HttpsSettings | None:
     from registry.processes.agent import HttpsSettings
 
     certificate = params["tls_cert"]
@@ -276,7 +276,7 @@ def _read_tokens(params: dict[str, Any]) -> dict[str, str]:
     return {kind: read_token(file) for kind, file in files.items() if file}
 
 
-def _print_banner(process: "AgentProcess") -> None:
+def _print_banner(process: AgentProcess) -> None:
     settings = process.settings
     https = process.https or "off"
     dns = process.dns or "off"

@@ -82,7 +82,7 @@ def agent_audit_options(command: FC) -> FC:
     return _options("audit.log in the data directory", 8, 8, "continue")(command)
 
 
-def audit_settings(params: Mapping[str, Any], default: Path | None) -> "AuditSettings | None":
+def audit_settings(params: Mapping[str, Any], default: Path | None) -> AuditSettings | None:
     """Builds the audit log's settings from the command's options, or returns None if the log is off.
 
     `default` is the path to use without --audit-log.
@@ -103,7 +103,7 @@ def command() -> None:
     """Verify audit logs, which record writes and refused requests."""
 
 
-def _parse_head(_context: click.Context, _option: click.Parameter, text: str) -> "Head | None":
+def _parse_head(_context: click.Context, _option: click.Parameter, text: str) -> Head | None:
     from registry.audit.chain import Head
 
     seq, colon, digest = text.partition(":")
@@ -124,7 +124,7 @@ def _parse_head(_context: click.Context, _option: click.Parameter, text: str) ->
     help="Require the log to contain this line.",
 )
 @takes_format
-def verify(form: str, files: tuple[Path, ...], head: "Head | None") -> None:
+def verify(form: str, files: tuple[Path, ...], head: Head | None) -> None:
     """Verify the hash chain of the audit log in FILES.
 
     If a line was changed, removed or inserted, the command names the first such line and exits 1. The files
@@ -156,7 +156,7 @@ def verify(form: str, files: tuple[Path, ...], head: "Head | None") -> None:
         )
 
 
-def _read_lines(files: list[Path]) -> Iterator[tuple["FileLine", bytes]]:
+def _read_lines(files: list[Path]) -> Iterator[tuple[FileLine, bytes]]:
     """Yields each line of `files` with its location. Raises EnvironmentProblem. Skips an unfinished last
     line, which the server may still be writing."""
     from registry.audit.chain import LINE_BYTES_MAX

@@ -100,7 +100,7 @@ def command(
     show_result(form, document, message)
 
 
-def _load(path: Path) -> "LoadedSnapshot":
+def _load(path: Path) -> LoadedSnapshot:
     """Raises EnvironmentProblem."""
     from registry.backup.verification import load
 
@@ -112,7 +112,7 @@ def _load(path: Path) -> "LoadedSnapshot":
         raise EnvironmentProblem(f"the backup is unusable: {path}: {reason}") from error
 
 
-def _find_keys(saved: "LoadedSnapshot", paths: list[Path]) -> "tuple[Path, BackupKeys]":
+def _find_keys(saved: LoadedSnapshot, paths: list[Path]) -> tuple[Path, BackupKeys]:
     """Returns the first keys file that decrypts the snapshot. Raises the first's EnvironmentProblem."""
     problems = []
     for path in paths:
@@ -123,7 +123,7 @@ def _find_keys(saved: "LoadedSnapshot", paths: list[Path]) -> "tuple[Path, Backu
     raise problems[0]
 
 
-def _read_keys(saved: "LoadedSnapshot", path: Path) -> "BackupKeys":
+def _read_keys(saved: LoadedSnapshot, path: Path) -> BackupKeys:
     """Raises EnvironmentProblem unless the keys in this file decrypt the snapshot."""
     from registry.backup.files import BackupKeys
     from registry.backup.verification import undecryptable_secrets
@@ -144,7 +144,7 @@ def _read_keys(saved: "LoadedSnapshot", path: Path) -> "BackupKeys":
     return keys
 
 
-def _write(api: ApiClient, files: "BackupFiles") -> "tuple[LoadedSnapshot, BackupKeys]":
+def _write(api: ApiClient, files: BackupFiles) -> tuple[LoadedSnapshot, BackupKeys]:
     from registry.backup.files import KEYS_FILE
 
     with files.locked():
@@ -165,7 +165,7 @@ def _write(api: ApiClient, files: "BackupFiles") -> "tuple[LoadedSnapshot, Backu
     return saved, keys
 
 
-def _fetch(api: ApiClient) -> "tuple[bytes, LoadedSnapshot, BackupKeys, bool]":
+def _fetch(api: ApiClient) -> tuple[bytes, LoadedSnapshot, BackupKeys, bool]:
     """Returns the snapshot's bytes, its loaded state, the keys that open it, and whether it is stale."""
     from ca.errors import KeyUnusable
     from registry.backup.files import BackupKeys
@@ -204,7 +204,7 @@ def _download(api: ApiClient, path: str, query: dict[str, str]) -> bytes:
     return _download(api, path, query)
 
 
-def _check_safe_to_replace(files: "BackupFiles", saved: "LoadedSnapshot", *, is_stale: bool) -> None:
+def _check_safe_to_replace(files: BackupFiles, saved: LoadedSnapshot, *, is_stale: bool) -> None:
     """Raises EnvironmentProblem if the new snapshot must not replace the existing backup, because it comes
     from another (perhaps empty) cluster or from a server that fell behind."""
     old = files.previous_meta()

@@ -100,7 +100,7 @@ def _empty_message(what: str, peer: str) -> str:
     return f"no {what} imported from {peer}; see: weft peering status" if peer else f"no {what}"
 
 
-def _agent_checks(api: ApiClient, response: "list[ServiceEntry]") -> "dict[str, HealthCheck]":
+def _agent_checks(api: ApiClient, response: list[ServiceEntry]) -> dict[str, HealthCheck]:
     """Fetches the agent's checks, because only the agent knows their last pass and newest output. Returns {}
     if all checks in `response` pass, or if the agent refuses."""
     if all(check["Status"] == "passing" for row in response for check in row["Checks"]):
@@ -138,7 +138,7 @@ def _describe_problem(instance: InstanceTraffic) -> str:
     return ", ".join([*words, *(state.replace("_", " ") for state in instance["CallerStates"])])
 
 
-def _instance_row(row: "ServiceEntry") -> tuple[str, ...]:
+def _instance_row(row: ServiceEntry) -> tuple[str, ...]:
     on = row["Node"]
     of = row["Service"]
     checks = row["Checks"]

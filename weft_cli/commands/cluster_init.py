@@ -54,7 +54,7 @@ def init_options(function: FC) -> FC:
     return init(join(share(function)))
 
 
-def with_generated_keys(params: dict[str, Any]) -> "tuple[dict[str, Any], ManagedKeys | None]":
+def with_generated_keys(params: dict[str, Any]) -> tuple[dict[str, Any], ManagedKeys | None]:
     """Fills in the TLS, key and token options from the data directory, creating the files if needed. Raises
     UsageError, and the errors of `load_managed_keys`."""
     params = {**params, **{name: None for name in MAY_BE_BLANK if _is_blank(params[name])}}
@@ -104,7 +104,7 @@ def _datacenter_from_certificate(certificate: Path) -> str:
 
     try:
         names = dns_names(x509.load_pem_x509_certificates(read_certificates(certificate, "--tls-cert"))[0])
-    except (WeftError, ValueError):  # the server reports a bad file later
+    except WeftError, ValueError:  # the server reports a bad file later
         return DATACENTER_DEFAULT
     named = [
         datacenter
@@ -118,7 +118,7 @@ def _is_blank(path: Path | None) -> bool:
     return path is not None and path.is_file() and path.stat().st_size <= len(BLANK)
 
 
-def _load_or_create_keys(params: Mapping[str, Any]) -> "ManagedKeys | None":
+def _load_or_create_keys(params: Mapping[str, Any]) -> ManagedKeys | None:
     import ipaddress
 
     from registry.host import machine_name
@@ -138,14 +138,14 @@ def _load_or_create_keys(params: Mapping[str, Any]) -> "ManagedKeys | None":
 
 
 def with_certificate_renewal(
-    own: "ManagedKeys", announce: "Callable[[Registry], None]"
-) -> "Callable[[Registry], None]":
+    own: ManagedKeys, announce: Callable[[Registry], None]
+) -> Callable[[Registry], None]:
     """Wraps the server's start-up callback `announce`, so that it also starts renewing the certificate.
 
     For a new cluster, the wrapper also prints the list of generated files.
     """
 
-    def on_start(registry: "Registry") -> None:
+    def on_start(registry: Registry) -> None:
         announce(registry)
         registry.tasks.spawn_loop(partial(_renew_certificate_loop, own), "the server's certificate")
         if files := registry.secrets.files:
@@ -154,7 +154,7 @@ def with_certificate_renewal(
     return on_start
 
 
-async def _renew_certificate_loop(own: "ManagedKeys") -> None:
+async def _renew_certificate_loop(own: ManagedKeys) -> None:
     last_error = ""
     while True:
         await asyncio.sleep(RENEW_POLL_S)
@@ -166,7 +166,7 @@ async def _renew_certificate_loop(own: "ManagedKeys") -> None:
             last_error = str(error)
 
 
-async def _print_cluster_files(own: "ManagedKeys", is_founded: asyncio.Event) -> None:
+async def _print_cluster_files(own: ManagedKeys, is_founded: asyncio.Event) -> None:
     await is_founded.wait()
     say(
         f"this cluster is new: {own.management} has all permissions, and {own.servers_file} lets more "

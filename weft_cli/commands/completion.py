@@ -29,6 +29,6 @@ def command(shell: str) -> None:
     show_text(_render_script(completer(root, {}, "weft", VARIABLE)))
 
 
-def _render_script(complete: "click.shell_completion.ShellComplete") -> str:
+def _render_script(complete: click.shell_completion.ShellComplete) -> str:
     """Renders the script without click's check of the bash version, since bash may not be installed."""
     return complete.source_template % complete.source_vars()

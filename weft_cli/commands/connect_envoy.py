@@ -132,7 +132,7 @@ def envoy(api: ApiClient, arguments: tuple[str, ...], **params: Any) -> None:
         show_json(document)
 
 
-def _envoy_options(api: ApiClient, sidecar: Sidecar, params: Mapping[str, Any]) -> "EnvoyOptions":
+def _envoy_options(api: ApiClient, sidecar: Sidecar, params: Mapping[str, Any]) -> EnvoyOptions:
     from registry.ads.bootstrap import EnvoyOptions
 
     config = ({} if params["no_central_config"] else _proxy_defaults(api)) | sidecar.config
@@ -159,7 +159,7 @@ def _envoy_options(api: ApiClient, sidecar: Sidecar, params: Mapping[str, Any]) 
     )
 
 
-def _exposed_path(fields: Mapping[str, Any], host: str) -> "ExposedPath":
+def _exposed_path(fields: Mapping[str, Any], host: str) -> ExposedPath:
     """Parses one item of Proxy.Expose.Paths. Raises ConfigError. The agent's health checks reach
     network-isolated Nomad jobs through these paths."""
     from registry.ads.bootstrap import ExposedPath

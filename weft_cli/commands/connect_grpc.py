@@ -89,7 +89,7 @@ async def _serve(target: str, token: str, sidecar: Sidecar, folder: Path, progra
         await agent.close()
 
 
-async def _run_application(directory: "GrpcDirectory", program: Sequence[str]) -> None:
+async def _run_application(directory: GrpcDirectory, program: Sequence[str]) -> None:
     from registry.ads.bootstrap import grpc_environment
     from weft.host import systemd
 

@@ -243,7 +243,7 @@ def command(
     serve(lambda: Registry.start(settings), _print_banner, ready_file)
 
 
-def _print_banner(registry: "Registry") -> None:
+def _print_banner(registry: Registry) -> None:
     settings = registry.settings
     storage = f"data in {settings.data_dir}" if settings.data_dir else "nothing is kept"
     say(

@@ -69,7 +69,7 @@ def command(context: click.Context, api: ApiClient, form: str, credential_path: 
     require_complete(findings)
 
 
-def diagnose(context: click.Context, api: ApiClient, machine: "Machine") -> list[Finding]:
+def diagnose(context: click.Context, api: ApiClient, machine: Machine) -> list[Finding]:
     """Runs the checks of the mesh and of `machine`'s processes, with the command's connection flags."""
     from ..doctor.causes import run_checks
 

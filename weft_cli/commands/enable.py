@@ -77,7 +77,7 @@ def command(
     service: str,
     upstream: tuple[str, ...],
     unit: str | None,
-    connect: "Callable[[], ApiClient]",
+    connect: Callable[[], ApiClient],
     form: str,
     **params: Any,
 ) -> None:
@@ -162,7 +162,7 @@ def _stored_variables(key: str) -> dict[str, str]:
     return parse_env_file(systemd.read(systemd.sidecar_files(key)[0]))
 
 
-def _warn_of_private_sockets(instance: "Instance", key: str) -> None:
+def _warn_of_private_sockets(instance: Instance, key: str) -> None:
     for path in (upstream.socket_path for upstream in instance.upstreams if upstream.socket_path):
         with suppress(OSError):
             if Path(path).stat().st_gid in DYNAMIC_IDS:
@@ -183,7 +183,7 @@ def _select_registry(api: ApiClient, stored: str) -> ApiClient:
     return ApiClient(stored, api.token)
 
 
-def _apply(api: ApiClient, key: str, instance: "Instance", variables: dict[str, str]) -> bool:
+def _apply(api: ApiClient, key: str, instance: Instance, variables: dict[str, str]) -> bool:
     """Writes `variables` and `api`'s token to the files of the sidecar's systemd unit, and starts the unit.
 
     A running sidecar is updated in place if possible, and otherwise restarted. Returns whether anything
@@ -293,7 +293,7 @@ def _validate_env_file(path: Path, text: str) -> None:
                 ) from None
 
 
-def _require_free_ports(upstreams: "tuple[Upstream, ...]", key: str, old: str) -> None:
+def _require_free_ports(upstreams: tuple[Upstream, ...], key: str, old: str) -> None:
     """Raises EnvironmentProblem if an upstream port is taken. Skips ports that the running sidecar holds."""
     from ..redirect.machine import listener_uid, owner_of
 

@@ -113,7 +113,7 @@ def command(
         )
 
 
-def _fetch_proxy_view(api: ApiClient, service: str, instance: str) -> "ProxyView":
+def _fetch_proxy_view(api: ApiClient, service: str, instance: str) -> ProxyView:
     """Fetches the configuration that the registry would send to the sidecar of `service`. Raises Unexplained,
     or the sidecar's own error if a sidecar would refuse the configuration."""
     from google.protobuf.json_format import ParseDict, ParseError
@@ -149,7 +149,7 @@ def _unsupported_settings(api: ApiClient, services: set[str]) -> dict[str, list[
     return instances
 
 
-def _caller_states(api: ApiClient, source: str, service: str) -> "CallerStates":
+def _caller_states(api: ApiClient, source: str, service: str) -> CallerStates:
     try:
         traffic: ServiceTraffic = api.get(f"/v1/mesh/service/{service}", source=source)
     except ApiError:  # only a leader has the figures, and the token may not read the service

@@ -81,7 +81,7 @@ def _gateway_command(function: Callable[..., Any]) -> click.Command:
     return command.command(cls=GroupedCommand, context_settings={"auto_envvar_prefix": "WEFT"})(function)
 
 
-def _serve(api: ApiClient, gateway: "Gateway", params: dict[str, Any]) -> int:
+def _serve(api: ApiClient, gateway: Gateway, params: dict[str, Any]) -> int:
     api = local_secret.for_entry(api, gateway_entry(gateway.kind, gateway.service))
     return supervise(api, gateway, (), params)
 

@@ -40,7 +40,7 @@ def time_range_options(function: Callable[..., None]) -> Callable[..., None]:
 def _parse_at(_context: click.Context, _option: click.Parameter, text: str) -> str:
     try:
         return to_rfc3339(text, utc_now().astimezone())
-    except (InvalidDuration, ValueError):
+    except InvalidDuration, ValueError:
         raise click.ClickException(f"--at {text[:40]!r}: use -5m, 18:25 or 2026-03-01T17:25:00Z") from None
 
 

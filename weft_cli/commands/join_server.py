@@ -83,7 +83,7 @@ def _resolve_host(host: str) -> list[str]:
             str(address_info[4][0])
             for address_info in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
         ]
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
 
 

@@ -109,7 +109,7 @@ def _read_agent_file(name: str, *needed: str) -> dict[str, Any]:
     """Reads a JSON file of the agent. Returns {} if it is missing, damaged, or lacks a `needed` key."""
     try:
         document = json.loads((DATA_DIR / name).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return document if isinstance(document, dict) and set(needed) <= document.keys() else {}
 

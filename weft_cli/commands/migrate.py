@@ -153,7 +153,7 @@ def consul(only: Sequence[str], agent: Sequence[str], definitions: Sequence[str]
     return migration.run(translate(dump, migration.target(dump.settings.datacenter)), dump.kinds)
 
 
-def _read_documents(paths: Sequence[str]) -> "list[Document]":
+def _read_documents(paths: Sequence[str]) -> list[Document]:
     from ..translators.documents import FILE_BYTES_MAX, parse
 
     names = map(str, _expand_paths(paths, EXPORT_SUFFIXES))

@@ -126,9 +126,8 @@ def _rotate_to(api: ApiClient, token: str) -> Secrets:
     After a 403, retries with the new token, because an earlier request may have succeeded although its
     response was lost.
     """
-    status: Secrets
     try:
-        status = api.call("POST", ROTATE_TOKEN, None, {"Token": token})
+        status: Secrets = api.call("POST", ROTATE_TOKEN, None, {"Token": token})
     except ApiError as refusal:
         if refusal.status != HTTPStatus.FORBIDDEN:
             raise

@@ -42,7 +42,7 @@ def _parse_signal(_context: click.Context, _option: click.Parameter, text: str) 
     name = text.strip().upper().removeprefix("SIG")
     try:
         return signal.Signals(int(name)) if name.isdecimal() else signal.Signals[f"SIG{name}"]
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise click.BadParameter(f"{text[:80]!r} is not a valid signal, such as INT or QUIT") from None
 
 
@@ -97,7 +97,7 @@ def _parse_stop_timeout(context: click.Context, option: click.Parameter, text: s
 @sidecar_options
 @api_options
 @click.argument("application", nargs=-1, required=True, metavar="-- COMMAND...", type=click.UNPROCESSED)
-def command(api: "ApiClient", service: str | None, application: tuple[str, ...], **params: Any) -> int:
+def command(api: ApiClient, service: str | None, application: tuple[str, ...], **params: Any) -> int:
     """Run an application with its sidecar, as an instance of a service.
 
     The command registers the instance with the local registry, or with the one at --http-addr. It then starts
@@ -127,7 +127,7 @@ def command(api: "ApiClient", service: str | None, application: tuple[str, ...],
 
 
 def _run_redirected(
-    api: "ApiClient", service: str, application: tuple[str, ...], params: dict[str, Any]
+    api: ApiClient, service: str, application: tuple[str, ...], params: dict[str, Any]
 ) -> int:
     from ..redirect import machine, nft
     from ..redirect.controller import RedirectController

@@ -225,7 +225,7 @@ def command(**params: Any) -> None:
     serve(lambda: Registry.start(settings), announce, params["ready_file"])
 
 
-def build_settings(params: dict[str, Any], own: "ManagedKeys | None" = None) -> "ServerSettings":
+def build_settings(params: dict[str, Any], own: ManagedKeys | None = None) -> ServerSettings:
     """Builds the server's settings from the command's options. Raises ConfigError if they conflict."""
     from registry.processes.settings import ServerSettings
 
@@ -257,7 +257,7 @@ def build_settings(params: dict[str, Any], own: "ManagedKeys | None" = None) -> 
     )
 
 
-def _cluster_settings(params: dict[str, Any], own: "ManagedKeys | None") -> "ClusterSettings":
+def _cluster_settings(params: dict[str, Any], own: ManagedKeys | None) -> ClusterSettings:
     from registry.identity.server_files import ServerFiles
     from registry.processes.settings import ClusterSettings
     from weft.kernel.clock import SystemClock
@@ -290,7 +290,7 @@ def _advertise_address(bind: str, advertise: str) -> str:
     return advertise or bind
 
 
-def _acl_settings(params: dict[str, Any]) -> "AclSettings":
+def _acl_settings(params: dict[str, Any]) -> AclSettings:
     from registry.identity.management import ManagementToken
     from registry.processes.settings import AclSettings
 
@@ -308,7 +308,7 @@ def _acl_settings(params: dict[str, Any]) -> "AclSettings":
     )
 
 
-def _print_banner(registry: "Registry") -> None:
+def _print_banner(registry: Registry) -> None:
     settings = registry.settings
     say(
         f"weft server listens: servers {registry.log.address}, HTTPS https://{registry.https}, HTTP "

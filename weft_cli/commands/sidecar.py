@@ -80,7 +80,7 @@ def command(
     takeover: bool,
     reload: bool,
     service: str | None,
-    connect: "Callable[[], ApiClient]",
+    connect: Callable[[], ApiClient],
     **params: Any,
 ) -> int:
     """Run the sidecar of one service instance.
@@ -113,7 +113,7 @@ def command(
     return 0
 
 
-def _build_config(credential: Path, takeover: bool, params: Mapping[str, Any]) -> "SidecarConfig":
+def _build_config(credential: Path, takeover: bool, params: Mapping[str, Any]) -> SidecarConfig:
     from sidecar.config.options import MetricsEndpoint, SidecarConfig, parse_admin_address, parse_registry
 
     admin_host, admin_port = parse_admin_address(params["admin_address"])
@@ -136,7 +136,7 @@ def _build_config(credential: Path, takeover: bool, params: Mapping[str, Any]) -
     )
 
 
-def _run(config: "SidecarConfig") -> None:
+def _run(config: SidecarConfig) -> None:
     linux.check_kernel()  # first, because the imports need Linux
     inherited = dict(os.environ)
     restrict_own_environment()  # also here, because a unit passes every variable

@@ -166,7 +166,7 @@ def create_certificate(
     )
 
 
-def _load_root(ca_path: Path, key_path: Path) -> "tuple[x509.Certificate, ec.EllipticCurvePrivateKey]":
+def _load_root(ca_path: Path, key_path: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     """Loads the root certificate and its matching private key. Raises ConfigError, KeyUnusable."""
     from cryptography import x509
 
@@ -204,13 +204,13 @@ def _write_new(path: Path, data: bytes) -> None:
     write_private(path, data)
 
 
-def _new_key() -> "ec.EllipticCurvePrivateKey":
+def _new_key() -> ec.EllipticCurvePrivateKey:
     from cryptography.hazmat.primitives.asymmetric import ec
 
     return ec.generate_private_key(ec.SECP256R1())
 
 
-def _to_pem(cert: "x509.Certificate") -> bytes:
+def _to_pem(cert: x509.Certificate) -> bytes:
     from cryptography.hazmat.primitives.serialization import Encoding
 
     return cert.public_bytes(Encoding.PEM)

@@ -64,7 +64,7 @@ def read_fields(body: bytes) -> Fields:
     """Returns nothing for a body that is no JSON object. The agent then says what is wrong with it."""
     try:
         return _fields(orjson.loads(body))
-    except (orjson.JSONDecodeError, UsageError):
+    except orjson.JSONDecodeError, UsageError:
         return {}
 
 

@@ -49,12 +49,12 @@ class Sender(NamedTuple):
     query: tuple[tuple[str, str], ...] = ()
 
     @classmethod
-    def of(cls, request: web.BaseRequest) -> "Sender":
+    def of(cls, request: web.BaseRequest) -> Sender:
         query = tuple(("token", token) for token in request.query.getall("token", ()))
         return cls(_without(request.headers, _OF_THE_VIEW | _OF_THE_BODY), query)
 
     @classmethod
-    def with_token(cls, token: str) -> "Sender":
+    def with_token(cls, token: str) -> Sender:
         return cls({"User-Agent": USER_AGENT} | ({"X-Consul-Token": token} if token else {}))
 
 
@@ -108,7 +108,7 @@ class Relay:
                 await response.prepare(request)
                 async for block in answer.content.iter_any():
                     await response.write(block)
-            except (aiohttp.ClientError, ConnectionError):
+            except aiohttp.ClientError, ConnectionError:
                 if request.transport is not None:
                     request.transport.close()  # the client must not take a part for the whole
             return response

@@ -23,16 +23,16 @@ class Registered(msgspec.Struct, frozen=True, kw_only=True):
     checks: dict[str, dict[str, object]] = {}  # by id
     port: int = 0
     rest: dict[str, object] = {}  # the fields that apply as they are, such as the weights
-    further: "tuple[Registered, ...]" = ()  # its other registrations under the same name; see `own_rows`
+    further: tuple[Registered, ...] = ()  # its other registrations under the same name; see `own_rows`
 
     @property
     def check_ids(self) -> set[str]:
         return {check_id for row in (self, *self.further) for check_id in row.checks}
 
-    def find(self, asked: object) -> "Registered | None":
+    def find(self, asked: object) -> Registered | None:
         return next((row for row in (*self.further, self) if row.id and row.id == asked), None)
 
-    def without_checks(self, ids: tuple[str, ...]) -> "Registered":
+    def without_checks(self, ids: tuple[str, ...]) -> Registered:
         checks = {check_id: check for check_id, check in self.checks.items() if check_id not in ids}
         further = tuple(row.without_checks(ids) for row in self.further)
         return msgspec.structs.replace(self, checks=checks, further=further)
@@ -52,7 +52,7 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     is_warm: bool = False  # see `warm_up`
     statuses: dict[str, str] = {}  # of the application's checks, by id; only from a stop to the next start
 
-    def with_listener(self, number: int, port: int) -> "State":
+    def with_listener(self, number: int, port: int) -> State:
         ports = (*self.listener_ports[:number], port, *self.listener_ports[number + 1 :])
         return msgspec.structs.replace(self, listener_ports=ports)
 
@@ -94,7 +94,7 @@ def restore(saved: bytes, scope: str, uptime_s: float) -> State:
     """
     try:
         state = msgspec.json.decode(saved, type=State)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return State(scope=scope)
     has_valid_ports = all(0 < port < 65536 for port in (*state.ports.values(), *state.listener_ports))
     is_ours = (state.version, state.scope) == (VERSION, scope) and state.uptime_s <= uptime_s

@@ -66,7 +66,7 @@ def refusal_of(member: Json) -> str:
 
 
 def check_lost_nodes(
-    checks: Sequence["HealthCheck"],
+    checks: Sequence[HealthCheck],
     members: Sequence[Json],
     remedies: Remedies,
     proxies: Iterable[ProxyStatus] = (),
@@ -113,7 +113,7 @@ def check_lost_nodes(
 
 
 def check_health(
-    checks: Sequence["HealthCheck"], explained: Collection[str], remedies: Remedies
+    checks: Sequence[HealthCheck], explained: Collection[str], remedies: Remedies
 ) -> Iterator[Finding]:
     """Reports failing health checks that no earlier finding explains. `checks` are the critical ones."""
     if not checks:
@@ -128,7 +128,7 @@ def check_health(
     yield from limit_findings(findings, remedies.run_weft("catalog services"))
 
 
-def _without_mirrors(checks: Sequence["HealthCheck"]) -> list["HealthCheck"]:
+def _without_mirrors(checks: Sequence[HealthCheck]) -> list[HealthCheck]:
     """Returns the failing `checks` without those of sidecars whose own instance is also in the list.
 
     A sidecar's check only mirrors the failure or maintenance of its instance.
@@ -145,7 +145,7 @@ def _is_proxy_explained(row: ProxyStatus, explained: Collection[str]) -> bool:
     return _is_explained(_node_of(row), (row["Service"], row["Instance"].split("/", 2)[2]), explained)
 
 
-def _critical_check_finding(check: "HealthCheck", remedies: Remedies) -> Finding:
+def _critical_check_finding(check: HealthCheck, remedies: Remedies) -> Finding:
     node = check["Node"]
     instance = check["ServiceID"]
     name = f"{instance} on {node}" if instance else node
@@ -222,7 +222,7 @@ def _proxy_finding(row: ProxyStatus, remedies: Remedies) -> Finding:
 
 
 def check_loopback_sidecars(
-    services: Iterable["Service"], own: str, addresses: Iterable[str]
+    services: Iterable[Service], own: str, addresses: Iterable[str]
 ) -> Iterator[Finding]:
     """Checks that other machines can reach the local sidecars. `services` come from /v1/agent/services.
     `own` is this node's address, and `addresses` are those of all nodes.
@@ -244,7 +244,7 @@ def check_loopback_sidecars(
 
 
 def check_refused_registrations(
-    node: str, unknown: Sequence["Service"], remedies: Remedies
+    node: str, unknown: Sequence[Service], remedies: Remedies
 ) -> Iterator[Finding]:
     """Reports the instances that this machine's agent has, and the catalog lacks."""
     sidecars = {row["ID"] + SIDECAR for row in unknown}
@@ -270,7 +270,7 @@ def check_unreachable(rows: Iterable[Unreachable], explained: Collection[str]) -
 
 
 def troubled_services(
-    checks: Sequence["HealthCheck"], proxies: Iterable[ProxyStatus], explained: Collection[str]
+    checks: Sequence[HealthCheck], proxies: Iterable[ProxyStatus], explained: Collection[str]
 ) -> set[str]:
     """Returns the services for which another finding already explains why an instance gets no calls."""
     return {
@@ -385,7 +385,7 @@ def check_unread_ports(rows: Iterable[ProxyStatus]) -> Iterator[Finding]:
         )
 
 
-def check_exposed(checks: Iterable["HealthCheck"], *, is_dev: bool = False) -> Iterator[Finding]:
+def check_exposed(checks: Iterable[HealthCheck], *, is_dev: bool = False) -> Iterator[Finding]:
     """Reports each application that listens beyond loopback, where callers can bypass its sidecar."""
     for check in checks:
         code, facts = code_of_check(check)

@@ -86,7 +86,7 @@ class Server:
     def cluster(self) -> str:
         return self.condition.get("ClusterID") or self.trust_domain or "without a name"
 
-    def is_same_cluster(self, other: "Server") -> bool:
+    def is_same_cluster(self, other: Server) -> bool:
         """Whether both servers belong to one cluster. A server that has yet to join matches any cluster."""
         ids = self.condition.get("ClusterID"), other.condition.get("ClusterID")
         if self.has_unknown_root != other.has_unknown_root:
@@ -98,7 +98,7 @@ class Server:
         # A recovered cluster keeps its trust domain, but drops its former voters.
         return not (self._has_removed_voter(other) or other._has_removed_voter(self))
 
-    def _has_removed_voter(self, other: "Server") -> bool:
+    def _has_removed_voter(self, other: Server) -> bool:
         hosts = set(map(host_of, self.voters))
         was_voter = other.host in map(host_of, other.voters)
         return bool(self.leader) and was_voter and other.host not in hosts and other.leader != self.leader

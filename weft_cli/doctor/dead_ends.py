@@ -59,7 +59,7 @@ def check_routes(rows: list[DeadEnd], registered: Iterable[str], remedies: Remed
     yield from limit_findings(results, remedies.run_weft("graph"))
 
 
-def check_upstream_typos(services: Iterable["Service"], registered: Iterable[str]) -> Iterator[Finding]:
+def check_upstream_typos(services: Iterable[Service], registered: Iterable[str]) -> Iterator[Finding]:
     """Reports likely typos in upstream names as notes, not problems: a service may exist only as a route."""
     for proxy in (service.get("Proxy") or {} for service in services):
         for upstream in proxy.get("Upstreams") or ():

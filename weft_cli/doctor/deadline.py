@@ -4,14 +4,11 @@ import socket
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
 
 from weft.kernel.troubles import HUNG_S
 
-T = TypeVar("T")
 
-
-def unless_hung(call: Callable[[], T]) -> T:
+def unless_hung[T](call: Callable[[], T]) -> T:
     """Runs `call` in a daemon thread and returns its result. Raises TimeoutError after HUNG_S.
 
     A call that hangs does not delay the process's exit.

@@ -143,5 +143,5 @@ def _read_journal() -> list[bytes]:
     command = ["journalctl", "--unit=weft*", f"--lines={LINES_MAX}", "--output=cat", "--no-pager", "--quiet"]
     try:
         return subprocess.run(command, capture_output=True, check=True, timeout=TIMEOUT_S).stdout.splitlines()
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         raise EnvironmentProblem("journalctl is missing or failed; it may need root") from None

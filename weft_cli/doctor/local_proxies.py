@@ -137,7 +137,7 @@ def _exchange(address: str, request: bytes) -> tuple[int, bytes | None]:
             if request:
                 asking.sendall(request)
             return pid, answer.read(PAGE_BYTES_MAX)
-        except (TimeoutError, BlockingIOError):  # the second means that its backlog is full
+        except TimeoutError, BlockingIOError:  # the second means that its backlog is full
             return pid, None
         except OSError:
             return pid, b""

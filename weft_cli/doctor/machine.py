@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TypeVar
 
 from weft.answers import Json
 from weft.host.disk import Space, disk_space
@@ -26,7 +25,6 @@ STATE = Path("/var/lib")
 HTTP_PORT = 8500
 HTTPS_PORT = 8501
 TOKEN_FOLDERS = {"weft-service": "services", "weft-gateway": "gateways"}
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +62,7 @@ class _Disk:
     def __init__(self) -> None:
         self.hung_path = ""
 
-    def read(self, path: Path, how: Callable[[Path], T], default: T) -> T:
+    def read[T](self, path: Path, how: Callable[[Path], T], default: T) -> T:
         try:
             return default if self.hung_path else unless_hung(lambda: how(path))
         except TimeoutError:
@@ -166,7 +164,7 @@ def is_local_address(host: str) -> bool:
     try:
         with _udp_socket(host) as probe:
             probe.bind((host, 0))
-    except (OSError, UnicodeError, TypeError):
+    except OSError, UnicodeError, TypeError:
         return False
     return True
 
@@ -180,7 +178,7 @@ def _guess_new_address(bind: object) -> str:
         with _udp_socket(bind) as probe:
             probe.connect((bind, HTTPS_PORT))
             return str(probe.getsockname()[0])
-    except (OSError, UnicodeError, TypeError):
+    except OSError, UnicodeError, TypeError:
         return ""
 
 

@@ -119,7 +119,7 @@ def handshake_failure(host: str, port: int, sni: str) -> str:
     context = trust.unverified_context()
     try:
         plain = connect(host, port, PROBE_S)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return "no connection; start the process there, or open that port"
     try:
         with plain, context.wrap_socket(plain, server_hostname=sni or None):

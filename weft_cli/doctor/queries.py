@@ -245,9 +245,7 @@ def _check_services(
         yield mesh.check_allowed_callers(services, intentions, defaults, default_allow=check["Allowed"])
 
 
-def _check_peers(
-    client: QueryClient, services: dict[str, "Service"], remedies: Remedies
-) -> Iterator[Finding]:
+def _check_peers(client: QueryClient, services: dict[str, Service], remedies: Remedies) -> Iterator[Finding]:
     rows = client.get("/v1/peerings", "peerings") or []
     for row in rows:
         yield from peers.check_peering(row, remedies)

@@ -76,7 +76,7 @@ def name_problems(service: str) -> Iterator[str]:
     try:
         if IPv4Address(unless_hung(lambda: socket.gethostbyname(name))) in VIRTUAL_RANGE:
             return
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         pass
     yield f"{name} does not resolve here; check `weft redirect names`, its DNS token, and /etc/resolv.conf"
 

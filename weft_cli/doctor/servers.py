@@ -40,7 +40,7 @@ def probe_servers(addresses: Sequence[str], root_pem: str, token: str) -> list[S
 def is_listening(address: str) -> bool:
     try:
         connect(host_of(address), port_of(address), CONNECT_S).close()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True
 
@@ -58,7 +58,7 @@ def _probe_server(address: str, root_pem: str, token: str) -> Server:
         return _read_state(server, _tls_context(""), "")
     except ConnectionRefusedError:
         return replace(server, reach=Reachability.REFUSES)
-    except (OSError, ValueError, http.client.HTTPException):
+    except OSError, ValueError, http.client.HTTPException:
         return replace(server, reach=Reachability.SILENT)
 
 

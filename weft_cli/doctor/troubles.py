@@ -51,7 +51,7 @@ def read_reports(responses: Iterable[Mapping[str, Any]]) -> list[Report]:
     return sorted({report._replace(instance=report.instance.split("/", 2)[-1]) for report in reports})
 
 
-def local_reports(node: str, proxies: Iterable["LocalProxy"]) -> Iterator[Report]:
+def local_reports(node: str, proxies: Iterable[LocalProxy]) -> Iterator[Report]:
     for proxy in proxies:
         if proxy.status:
             for trouble in proxy.status.troubles:
@@ -60,7 +60,7 @@ def local_reports(node: str, proxies: Iterable["LocalProxy"]) -> Iterator[Report
             yield Report(node, proxy_kind(proxy), proxy.id or f"process {proxy.pid}", *trouble)
 
 
-def proxy_kind(proxy: "LocalProxy") -> str:
+def proxy_kind(proxy: LocalProxy) -> str:
     return "gateway" if proxy.status and proxy.status.is_gateway else "sidecar"
 
 

@@ -22,7 +22,7 @@ _SETTINGS = re.compile(r"/etc/weft/[\w./@-]+\.(toml|env|hcl|json)")
 _KEY = re.compile(r"[\w-]+")  # needs no quoting in a script of sed
 
 
-def check_stopped(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
+def check_stopped(machine: Machine, remedies: Remedies) -> Iterator[Finding]:
     """Reports systemd units that were stopped by hand, which is always a root cause."""
     for name, unit in machine.units.items():
         if unit.active == "inactive" and not unit.has_failed and not name.startswith("weft-redirect@"):
@@ -30,14 +30,14 @@ def check_stopped(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
             yield problem(f"{name} on {machine.name} is stopped", step, explains=[_subject(machine, name)])
 
 
-def check_disabled(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
+def check_disabled(machine: Machine, remedies: Remedies) -> Iterator[Finding]:
     """Reports a server or agent unit that is set up but disabled. Call it only if no registry responds."""
     if machine.disabled:
         step = remedies.run_here(f"systemctl enable --now {machine.disabled}")
         yield problem(f"{machine.disabled} on {machine.name} is disabled", step, explains=[machine.name])
 
 
-def check_bind_address(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
+def check_bind_address(machine: Machine, remedies: Remedies) -> Iterator[Finding]:
     if machine.moved_to:
         edit = f"""sed -i.bak 's/^bind *=.*/bind = "{machine.moved_to}"/' /etc/weft/server.toml"""
         yield problem(
@@ -49,7 +49,7 @@ def check_bind_address(machine: "Machine", remedies: Remedies) -> Iterator[Findi
         )
 
 
-def check_failing(machine: "Machine", names: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+def check_failing(machine: Machine, names: Collection[str], remedies: Remedies) -> Iterator[Finding]:
     for name, unit in machine.units.items():
         if name not in names:
             continue
@@ -61,7 +61,7 @@ def check_failing(machine: "Machine", names: Collection[str], remedies: Remedies
             yield problem(text, *steps, explains=[_subject(machine, name)])
 
 
-def check_not_ready(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
+def check_not_ready(machine: Machine, remedies: Remedies) -> Iterator[Finding]:
     """Reports units that have started but are not ready. Usually another fault is the cause."""
     for name, unit in machine.units.items():
         if unit.active == "activating" and not unit.is_crashing:
@@ -81,7 +81,7 @@ class TokenFault(Enum):
     MANAGEMENT = "is a management token"
 
 
-def token_finding(machine: "Machine", name: str, path: str, fault: TokenFault, remedies: Remedies) -> Finding:
+def token_finding(machine: Machine, name: str, path: str, fault: TokenFault, remedies: Remedies) -> Finding:
     text = f"the token of {name} on {machine.name} {fault.value} ({path})"
     if fault in (TokenFault.ENDED, TokenFault.UNLISTED):
         text += "; if it was revoked on purpose, disable the unit instead"
@@ -99,7 +99,7 @@ def token_finding(machine: "Machine", name: str, path: str, fault: TokenFault, r
     return problem(text, *steps, explains=[] if does_run else [_subject(machine, name)])
 
 
-def _entry_arguments(machine: "Machine", name: str) -> str:
+def _entry_arguments(machine: Machine, name: str) -> str:
     """Returns the arguments of `weft machine` that name the unit's service or gateway."""
     template, _, instance = name.partition("@")
     if template != "weft-gateway":
@@ -108,23 +108,23 @@ def _entry_arguments(machine: "Machine", name: str) -> str:
     return f"--gateway {quote(f'{role}={_gateway_name(machine, name)}')}"
 
 
-def _subject(machine: "Machine", name: str) -> str:
+def _subject(machine: Machine, name: str) -> str:
     template, _, instance = name.partition("@")
     service = _gateway_name(machine, name) if template == "weft-gateway" else instance.partition("@")[0]
     return f"{machine.name}/{service}" if instance else machine.name
 
 
-def _gateway_name(machine: "Machine", name: str) -> str:
+def _gateway_name(machine: Machine, name: str) -> str:
     role = name.partition("@")[2]
     kind = "api" if _is_api_gateway(machine, name) else {"egress": "terminating"}.get(role, role)
     return machine.gateways.get(name, {}).get("WEFT_SERVICE") or f"{kind}-gateway"
 
 
-def _is_api_gateway(machine: "Machine", name: str) -> bool:
+def _is_api_gateway(machine: Machine, name: str) -> bool:
     return machine.gateways.get(name, {}).get("WEFT_API", "").lower() in ("1", "true", "yes", "on")
 
 
-def _repair_steps(machine: "Machine", name: str, unit: "UnitState", remedies: Remedies) -> tuple[Step, ...]:
+def _repair_steps(machine: Machine, name: str, unit: UnitState, remedies: Remedies) -> tuple[Step, ...]:
     restart = remedies.run_here(f"systemctl restart {quote(name)}")
     # A unit that waits for something has got past its last error.
     coded = unit.last_code if unit.reason == unit.last_error else UNCODED

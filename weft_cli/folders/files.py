@@ -98,7 +98,7 @@ def _is_yaml_entry(path: Path) -> bool:
             return False
         with path.open("rb") as file:
             text = decode(file.read(FILE_BYTES_MAX), str(path), errors="replace")
-    except (OSError, ConfigError):
+    except OSError, ConfigError:
         return True  # --prune must not delete an entry that it cannot see
     return bool(_MESH_RESOURCE.search(text) or KINDS.keys() & _YAML_KIND.findall(text))
 

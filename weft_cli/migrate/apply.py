@@ -54,12 +54,12 @@ class Migration:
         self._is_text = params["form"] != "json"
         self.weft = None if params["offline"] else Registry(params["connect"](), "Weft")
 
-    def target(self, datacenter: str = "dc1") -> "Target":
+    def target(self, datacenter: str = "dc1") -> Target:
         from ..translators.plan import Target
 
         return self.weft.settings if self.weft else Target(datacenter)
 
-    def run(self, plan: "Plan", kinds: Collection[str] = ()) -> int:
+    def run(self, plan: Plan, kinds: Collection[str] = ()) -> int:
         """Shows, saves, applies or checks `plan`, as the options ask. Returns the exit code. Weft's items of
         the given `kinds` are compared even if the plan has no item of that kind."""
         from ..translators.consul.rows import normalize_rows
@@ -88,7 +88,7 @@ class Migration:
             self._print_summary(summary)
         return int(bool(summary["Changes"]) and (params["apply"] or params["check"]))
 
-    def _require_consent(self, summary: "Json") -> None:
+    def _require_consent(self, summary: Json) -> None:
         needs = []
         if (
             any(note["Level"] == "wider" for note in summary["Notes"])
@@ -103,7 +103,7 @@ class Migration:
         if needs:
             raise UsageError(f"nothing was written: {'; '.join(needs)}")
 
-    def _print_summary(self, summary: "Json") -> None:
+    def _print_summary(self, summary: Json) -> None:
         params = self._params
         count = len(summary["Changes"])
         if params["apply"] or params["check"]:
@@ -119,7 +119,7 @@ class Migration:
             say(f"Service definitions: {len(summary['Definitions'])}. {where}")
 
 
-def _validate_definition(definition: "Json", datacenter: str) -> None:
+def _validate_definition(definition: Json, datacenter: str) -> None:
     """Validates a service definition as an agent and the catalog would. Raises WeftError."""
     from registry.catalog.tables.checks import validate_check
     from registry.catalog.tables.services import validate_service
@@ -141,7 +141,7 @@ def _validate_definition(definition: "Json", datacenter: str) -> None:
             validate_check(check)
 
 
-def _apply(weft: Registry, plan: "Plan", summary: "Json", rows: "Mapping[Key, Json]") -> int:
+def _apply(weft: Registry, plan: Plan, summary: Json, rows: Mapping[Key, Json]) -> int:
     from ..translators.plan import Key
 
     keys = [Key(change["Kind"], change["Name"]) for change in summary["Changes"]]
@@ -151,7 +151,7 @@ def _apply(weft: Registry, plan: "Plan", summary: "Json", rows: "Mapping[Key, Js
     return len(keys) - len(refused)
 
 
-def _save_plan(folder: Path, plan: "Plan", summary: "Json", *, may_replace: bool) -> None:
+def _save_plan(folder: Path, plan: Plan, summary: Json, *, may_replace: bool) -> None:
     """Writes the plan to files. Tokens, key/value data and private keys are left out."""
     from ..translators import external
     from ..translators.validation import file_name

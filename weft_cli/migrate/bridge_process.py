@@ -57,7 +57,7 @@ class Reconciler:
             raise EnvironmentProblem("no port is free for the bridge; use a lower --first-port")
         return self._ports[name]
 
-    def plan(self) -> "Bridge":
+    def plan(self) -> Bridge:
         from ..translators.consul.bridge import Bridge
 
         self._read()
@@ -86,7 +86,7 @@ class Reconciler:
             if is_well if node != weft.node else not _is_port_free(gateway["Service"]["Port"]):
                 raise UsageError(f"a bridge is running on {node}; stop it first")
 
-    def sync(self) -> "Bridge":
+    def sync(self) -> Bridge:
         bridge = self.plan()
         self._apply_steps(self.weft, bridge.in_weft)
         self._apply_steps(self.consul, bridge.in_consul)
@@ -117,7 +117,7 @@ class Reconciler:
                 node, address, side.instances(), entries, local, side.has_legacy_intentions
             )
 
-    def _apply_steps(self, registry: Registry, wanted: "DesiredState", *, apply: bool = True) -> None:
+    def _apply_steps(self, registry: Registry, wanted: DesiredState, *, apply: bool = True) -> None:
         from ..translators.consul.bridge_steps import sync_steps
 
         for step in sync_steps(self._sides[registry], wanted):
@@ -194,7 +194,7 @@ class BridgeProcess:
             if registry is consul and name not in needed:
                 child.signal(signal.SIGTERM)
 
-    async def _start_sidecar(self, name: str, proxy: "Json", folder: Path) -> None:
+    async def _start_sidecar(self, name: str, proxy: Json, folder: Path) -> None:
         from ..translators.consul.bridge_steps import registration
 
         weft = self._reconciler.weft

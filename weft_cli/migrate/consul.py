@@ -63,7 +63,7 @@ def connect(params: Mapping[str, Any], weft: Registry | None, address: str = "")
 
 def read_dump(
     consul: Registry, parts: Collection[str], agents: Sequence[Registry], files: Sequence[Path]
-) -> "Dump":
+) -> Dump:
     """Reads the chosen `parts` of Consul's state, with agents' and files' services. Raises WeftError."""
     from registry.acl.templates import GLOBAL_MANAGEMENT_ID
     from registry.config_entries.kinds import KINDS, NOT_YET
@@ -110,7 +110,7 @@ def _other_scopes(consul: Registry) -> Iterator[str]:
         yield from (f"{kind}/{row['Name']}" for row in rows if row["Name"] != "default")
 
 
-def _read_agent(agent: Registry) -> "Agent":
+def _read_agent(agent: Registry) -> Agent:
     from ..translators.consul.definitions import Agent
 
     services, checks = (
@@ -119,7 +119,7 @@ def _read_agent(agent: Registry) -> "Agent":
     return Agent(agent.agent["Config"]["NodeName"], services, checks)
 
 
-def _read_definitions(path: Path) -> "list[list[tuple[str, Json]]]":
+def _read_definitions(path: Path) -> list[list[tuple[str, Json]]]:
     from registry.local_services.definition_shapes import FILE_BYTES_MAX, split_definitions, to_api_bodies
     from weft.formats.hcl import loads
 

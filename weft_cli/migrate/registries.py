@@ -35,7 +35,7 @@ class Registry:
         self.has_legacy_intentions = False
 
     @cached_property
-    def agent(self) -> "Json":
+    def agent(self) -> Json:
         response = self.get("/v1/agent/self")
         if not isinstance(response, dict) or "Config" not in response:
             raise UsageError(f"the server at {self.api.registry} is not {self.name}")
@@ -46,13 +46,13 @@ class Registry:
         return response
 
     @cached_property
-    def token(self) -> "Json | None":
+    def token(self) -> Json | None:
         """The caller's own ACL token, or None if the registry has ACLs turned off."""
         response: Json | None = self.get_or_none("/v1/acl/token/self", 401)
         return response
 
     @cached_property
-    def settings(self) -> "Target":
+    def settings(self) -> Target:
         from ..translators.plan import Target
 
         debug = self.agent.get("DebugConfig", {})
@@ -97,14 +97,14 @@ class Registry:
         self._require_unfiltered()
         return None
 
-    def send(self, request: "Request") -> Any:
+    def send(self, request: Request) -> Any:
         with self._label_errors():
             answer = self.api.call(*request)
             if answer is False:
                 raise ApiError(409, "the item was changed concurrently")
         return answer
 
-    def read_rows(self, kinds: Iterable[str]) -> "dict[Key, Json]":
+    def read_rows(self, kinds: Iterable[str]) -> dict[Key, Json]:
         from ..translators.consul.rows import TABLES, key_of
 
         listed = (
@@ -112,7 +112,7 @@ class Registry:
         )
         return {key_of(kind, row): row for kind, rows in listed for row in rows}
 
-    def _read_table(self, kind: str) -> "list[Json]":
+    def _read_table(self, kind: str) -> list[Json]:
         from ..translators import external
         from ..translators.consul.bridge import bridge_fingerprint
         from ..translators.consul.rows import ACL_KINDS, TABLES
@@ -132,7 +132,7 @@ class Registry:
             for row in self.get(table.listing) or ()
         ]
 
-    def _read_entries(self, kind: str) -> "list[Json]":
+    def _read_entries(self, kind: str) -> list[Json]:
         from ..translators.consul.translate import legacy_intentions
 
         try:
@@ -145,7 +145,7 @@ class Registry:
         self.has_legacy_intentions = True
         return legacy_intentions(self.get("/v1/connect/intentions"))
 
-    def instances(self) -> "list[Json]":
+    def instances(self) -> list[Json]:
         """Returns all instances in the form of `health/service`. This costs one request per node."""
         nodes = [self.get(f"/v1/catalog/node/{row['Node']}") for row in self.get("/v1/catalog/nodes")]
         checks = defaultdict(list)
@@ -160,7 +160,7 @@ class Registry:
                 entries.append({"Node": node, "Service": service, "Checks": own})
         return entries
 
-    def write(self, items: "Mapping[Key, Json]", stored: "Mapping[Key, Json]") -> "dict[Key, str]":
+    def write(self, items: Mapping[Key, Json], stored: Mapping[Key, Json]) -> dict[Key, str]:
         """Writes the items in order, and returns the reason for each refused item. Retries refused items
         until no more succeed, because items of the same kind may depend on each other."""
         from ..translators.consul.rows import write_request
@@ -184,7 +184,7 @@ class Registry:
         self._write_keys([body for key, body in items.items() if key.kind == "key"])
         return refused
 
-    def _write_keys(self, rows: "Sequence[Json]") -> None:
+    def _write_keys(self, rows: Sequence[Json]) -> None:
         pairs = (
             kv_import.Pair(row["Key"], row.get("Flags", 0), base64.b64decode(row.get("Value", "")))
             for row in rows

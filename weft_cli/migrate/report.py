@@ -20,7 +20,7 @@ _HEADINGS = {
 }
 
 
-def build_report(plan: "Plan", stored: "Mapping[Key, Json]") -> "Json":
+def build_report(plan: Plan, stored: Mapping[Key, Json]) -> Json:
     """Compares `plan` with the items `stored` in Weft. Returns a report without secrets or KV values."""
     from ..translators.compare import diff_items, summarize_kinds
 
@@ -59,7 +59,7 @@ def build_report(plan: "Plan", stored: "Mapping[Key, Json]") -> "Json":
     }
 
 
-def show_plan(summary: "Json") -> None:
+def show_plan(summary: Json) -> None:
     _show_input_counts(summary)
     for level, heading in _HEADINGS.items():
         places = defaultdict(list)
@@ -72,7 +72,7 @@ def show_plan(summary: "Json") -> None:
     _show_changes(summary, "To create", "To replace")
 
 
-def show_check(summary: "Json", *, with_read: bool) -> None:
+def show_check(summary: Json, *, with_read: bool) -> None:
     if with_read:
         _show_input_counts(summary)
     say("")
@@ -82,17 +82,17 @@ def show_check(summary: "Json", *, with_read: bool) -> None:
     _show_names("Only in Weft", summary["OnlyInWeft"])
 
 
-def _show_input_counts(summary: "Json") -> None:
+def _show_input_counts(summary: Json) -> None:
     columns = ("Kind", "Read", "Whole", "Partial", "Left out")
     show("text", None, columns, [list(counts.values()) for counts in summary["Read"]])
 
 
-def _show_changes(summary: "Json", new: str, different: str) -> None:
+def _show_changes(summary: Json, new: str, different: str) -> None:
     for action, heading in (("create", new), ("replace", different)):
         _show_names(heading, [change for change in summary["Changes"] if change["Action"] == action])
 
 
-def _show_names(heading: str, items: "Sequence[Json]") -> None:
+def _show_names(heading: str, items: Sequence[Json]) -> None:
     kinds = defaultdict(list)
     for row in items:
         kinds[row["Kind"]].append(

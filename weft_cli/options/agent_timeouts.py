@@ -1,7 +1,7 @@
 """The options that set how long servers wait for an agent that has stopped reporting."""
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -10,14 +10,13 @@ from .basic import seconds_between
 if TYPE_CHECKING:
     from registry.liveness.limits import AgentTimeouts
 
-F = TypeVar("F", bound=Callable[..., Any])
 LOST_AFTER_S_MIN = 1.0
 LOST_AFTER_S_MAX = 3600.0
 GONE_AFTER_S_MIN = 10.0
 GONE_AFTER_S_MAX = 366 * 24 * 3600.0
 
 
-def agent_timeout_options(function: F) -> F:
+def agent_timeout_options[F: Callable[..., Any]](function: F) -> F:
     options = (
         click.option(
             "--agent-lost-after",
@@ -52,7 +51,7 @@ def agent_timeout_options(function: F) -> F:
     return function
 
 
-def agent_timeouts(params: Mapping[str, Any]) -> "AgentTimeouts":
+def agent_timeouts(params: Mapping[str, Any]) -> AgentTimeouts:
     from registry.liveness.limits import AgentTimeouts
 
     return AgentTimeouts(

@@ -234,7 +234,7 @@ def script_options(command: FC) -> FC:
     return anywhere(local(command))
 
 
-def script_policy(params: Mapping[str, Any]) -> "ScriptPolicy":
+def script_policy(params: Mapping[str, Any]) -> ScriptPolicy:
     from registry.local_services.scripts import ScriptPolicy
 
     if params["enable_script_checks"]:

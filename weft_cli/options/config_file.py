@@ -62,7 +62,7 @@ def config_file_options(secrets: frozenset[str] = frozenset()) -> Callable[[FC],
     return lambda command: files(folders(command))
 
 
-def definition_paths(params: Mapping[str, Any]) -> "DefinitionPaths":
+def definition_paths(params: Mapping[str, Any]) -> DefinitionPaths:
     from registry.local_services.definitions import DefinitionPaths
 
     return DefinitionPaths(params[OPTION], params[FOLDERS])
@@ -110,7 +110,7 @@ def _check_type(context: click.Context, option: click.Option, value: object, lab
         raise ConfigError(
             f"{label}: is not a valid path here; remove NUL bytes, or set LC_ALL=C.UTF-8"
         ) from None
-    except (TypeError, AttributeError):
+    except TypeError, AttributeError:
         raise ConfigError(f"{label}: has the wrong type; expected {option.type.name}") from None
 
 

@@ -121,7 +121,7 @@ def _find_sidecar_id(api: ApiClient, service: str) -> str:
     return f"{service}-sidecar-proxy"
 
 
-def xds_address(api: ApiClient, sidecar: Sidecar, address: str) -> "Address":
+def xds_address(api: ApiClient, sidecar: Sidecar, address: str) -> Address:
     """Returns the agent's xDS address: `address` if given, else its loopback port. Raises ConfigError."""
     if address:
         return parse_address(address, "--grpc-addr")
@@ -135,7 +135,7 @@ def xds_address(api: ApiClient, sidecar: Sidecar, address: str) -> "Address":
     return "127.0.0.1", sidecar.xds_port
 
 
-def parse_address(text: str, label: str) -> "Address":
+def parse_address(text: str, label: str) -> Address:
     """Parses HOST:PORT or unix://PATH. Raises ConfigError. Resolves a host name, preferring IPv4, because
     Envoy takes only IP addresses."""
     text = trim(text)

@@ -48,7 +48,7 @@ def _parse_recursors(
     return tuple(dict.fromkeys(map(_parse_recursor, texts)))
 
 
-def parse_aliases(texts: Sequence[str], flag: str) -> "Aliases":
+def parse_aliases(texts: Sequence[str], flag: str) -> Aliases:
     """Parses aliases of the form `HOST=SERVICE`. `HOST` alone means `HOST=HOST`. Raises BadParameter."""
     import dns.exception
     import dns.name
@@ -148,7 +148,7 @@ def _add_options(options: Sequence[Callable[[FC], FC]], command: FC) -> FC:
     return command
 
 
-def dns_settings(params: Mapping[str, Any]) -> "DnsSettings | None":
+def dns_settings(params: Mapping[str, Any]) -> DnsSettings | None:
     """Builds the DNS server's settings from the command's options, or returns None if DNS is off.
 
     Raises ConfigError for conflicting options.

@@ -56,7 +56,7 @@ def limit_options(command: FC) -> FC:
     return command
 
 
-def limit_settings(params: Mapping[str, Any]) -> "LimitSettings":
+def limit_settings(params: Mapping[str, Any]) -> LimitSettings:
     from registry.limits.settings import UNLIMITED, LimitSettings, Mode, RequestRates
 
     rates = [params[f"request_limits_{name.replace('-', '_')}_rate"] or UNLIMITED for name in NAMES]

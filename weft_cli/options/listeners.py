@@ -48,7 +48,7 @@ def _resolve_owner_id(text: str, look_up: Callable[[str], int]) -> int:
         return int(text)
     try:
         return look_up(text) if text else -1
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise ConfigError(f"--http-socket-owner: this machine has no user or group {text[:80]!r}") from None
 
 
@@ -93,7 +93,7 @@ def listener_options(command: FC) -> FC:
     return address(host(socket_options(command)))
 
 
-def listener_settings(params: Mapping[str, Any]) -> "ListenerSettings":
+def listener_settings(params: Mapping[str, Any]) -> ListenerSettings:
     """Builds the settings of the plain HTTP and Unix socket listeners. Raises ConfigError."""
     from registry.processes.settings import ListenerSettings
 
@@ -111,7 +111,7 @@ def listener_settings(params: Mapping[str, Any]) -> "ListenerSettings":
     return ListenerSettings(tuple(plain), hosts, _socket_settings(params))
 
 
-def _socket_settings(params: Mapping[str, Any]) -> "SocketSettings | None":
+def _socket_settings(params: Mapping[str, Any]) -> SocketSettings | None:
     from registry.processes.settings import SocketSettings
 
     path = params["http_socket"]

@@ -73,7 +73,7 @@ def parse_catch_addresses(texts: Sequence[str]) -> dict[str, str]:
     return services
 
 
-def build_redirect(service: str, port: int, params: Mapping[str, Any], slice_name: str = "") -> "Redirect":
+def build_redirect(service: str, port: int, params: Mapping[str, Any], slice_name: str = "") -> Redirect:
     """Builds the redirect for a systemd slice, or else for `--user`. Raises click's or Weft's UsageError."""
     from weft.protocol.transparent import parse_real_address
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -11,12 +11,11 @@ from .basic import seconds_between
 if TYPE_CHECKING:
     from registry.backup.snapshot_saver import Schedule
 
-F = TypeVar("F", bound=Callable[..., Any])
 S_MIN = 60.0
 S_MAX = 366 * 24 * 3600.0
 
 
-def snapshot_options(function: F) -> F:
+def snapshot_options[F: Callable[..., Any]](function: F) -> F:
     options = (
         click.option(
             "--snapshot-dir",
@@ -46,7 +45,7 @@ def snapshot_options(function: F) -> F:
     return function
 
 
-def snapshot_schedule(params: Mapping[str, Any]) -> "Schedule | None":
+def snapshot_schedule(params: Mapping[str, Any]) -> Schedule | None:
     from registry.backup.snapshot_saver import Schedule
 
     if params["snapshot_dir"] is None:

@@ -1,14 +1,13 @@
 """The options for the web UI."""
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
 if TYPE_CHECKING:
     from registry.ui.settings import UiSettings
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 _NO_UI = click.option("--no-ui", is_flag=True, help="Do not serve the web UI at /ui/.")
 _ORIGIN = click.option(
@@ -26,15 +25,15 @@ _PROMETHEUS = click.option(
 )
 
 
-def agent_ui_options(function: F) -> F:
+def agent_ui_options[F: Callable[..., Any]](function: F) -> F:
     return _NO_UI(_ORIGIN(function))
 
 
-def ui_options(function: F) -> F:
+def ui_options[F: Callable[..., Any]](function: F) -> F:
     return agent_ui_options(_PROMETHEUS(function))
 
 
-def ui_settings(params: Mapping[str, Any]) -> "UiSettings":
+def ui_settings(params: Mapping[str, Any]) -> UiSettings:
     """Builds the web UI's settings from the command's options. Raises ConfigError."""
     from registry.ui.settings import UiSettings, parse_http_url, parse_public_address
 

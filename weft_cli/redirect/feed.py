@@ -88,7 +88,7 @@ def _receive(channel: socket.socket, sidecar: _Sidecar) -> bool:
             sidecar.addresses = _allowed(decode_addresses(lines[-1]), sidecar.addresses or {})
     except BlockingIOError:
         return True
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return False
     return bool(received) and len(sidecar.unread) <= LINE_BYTES_MAX
 

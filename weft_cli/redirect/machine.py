@@ -43,7 +43,7 @@ def lookup_user(user: str) -> pwd.struct_passwd:
     is_number = re.fullmatch("[0-9]{1,10}", user) and int(user) < 2**32 - 1
     try:
         return pwd.getpwuid(int(user)) if is_number else pwd.getpwnam(user)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         if not is_number:
             raise UsageError(f"there is no user {user[:80]!r}; specify a local user name or UID") from None
     return pwd.struct_passwd((user, "x", int(user), int(user), "", "/", ""))

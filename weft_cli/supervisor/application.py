@@ -271,7 +271,7 @@ class Application:
         return number == self._program.stop_signal or is_interrupt
 
 
-def _start(program: Program, prepare: Callable[[], None] | None) -> "subprocess.Popen[bytes]":
+def _start(program: Program, prepare: Callable[[], None] | None) -> subprocess.Popen[bytes]:
     """Starts the program as a shell would. Raises EnvironmentProblem.
 
     The child first calls `prepare`, which must take no lock: the threads that hold locks are not copied.

@@ -16,7 +16,7 @@ from weft.telemetry import output
 SIGNALLED = 128  # shells report death by signal N as 128 + N
 RETRY_S = 0.25
 
-_running: "dict[int, OwnProcess]" = {}
+_running: dict[int, OwnProcess] = {}
 
 
 class OwnProcess(ABC):
@@ -73,7 +73,7 @@ class Child(OwnProcess):
         return self._process.wait()
 
 
-def start(command: Sequence[str], environment: Mapping[str, str], **how: Any) -> "subprocess.Popen[bytes]":
+def start(command: Sequence[str], environment: Mapping[str, str], **how: Any) -> subprocess.Popen[bytes]:
     """Starts the command in a new process group. Raises OSError."""
     return subprocess.Popen(command, env=environment, process_group=0, **how)
 
@@ -98,7 +98,7 @@ def signal_group(group: int, number: int) -> bool:
     """Signals the group. Returns False if it has no process that we may signal."""
     try:
         os.killpg(group, number)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return False
     return True
 

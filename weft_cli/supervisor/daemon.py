@@ -5,7 +5,7 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import orjson
 import structlog
@@ -19,7 +19,6 @@ from weft.kernel.saver import save_ready_file
 from weft.telemetry import output
 
 log = structlog.get_logger(__name__)
-P = TypeVar("P", bound="Process")
 SWITCH_INTERVAL_S = 0.0005
 """The GIL switch interval. With CPython's 5 ms, the Raft log's writer thread waits longer than it writes."""
 
@@ -42,7 +41,9 @@ class Process(Protocol):
     async def close(self) -> None: ...
 
 
-def serve(start: Callable[[], Awaitable[P]], announce: Callable[[P], None], ready_file: Path | None) -> None:
+def serve[P: Process](
+    start: Callable[[], Awaitable[P]], announce: Callable[[P], None], ready_file: Path | None
+) -> None:
     """Runs a server or agent on uvloop, which takes a third of asyncio's time per message."""
     from weft.kernel.grpc_loop import GrpcLoop
 
@@ -54,7 +55,7 @@ def serve(start: Callable[[], Awaitable[P]], announce: Callable[[P], None], read
         runner.run(run(start, announce, ready_file))
 
 
-async def run(
+async def run[P: Process](
     start: Callable[[], Awaitable[P]], announce: Callable[[P], None], ready_file: Path | None
 ) -> None:
     """Runs until SIGINT or SIGTERM; SIGHUP reloads. Once all ports listen, calls `announce` and writes the
@@ -88,7 +89,9 @@ async def _reload(process: Process) -> None:
         log.error("reload failed; keeping the old settings", error=str(error))
 
 
-async def _start_interruptibly(start: Callable[[], Awaitable[P]], stop: asyncio.Event) -> P | None:
+async def _start_interruptibly[P: Process](
+    start: Callable[[], Awaitable[P]], stop: asyncio.Event
+) -> P | None:
     """Awaits `start` and returns the process, or None if SIGINT or SIGTERM comes first. The start must be
     interruptible, because a new agent may wait a long time for its servers."""
     task = asyncio.current_task()

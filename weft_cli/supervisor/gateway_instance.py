@@ -28,7 +28,7 @@ class Gateway(Instance):
     wan_bind: tuple[str, int] = ("", 0)
 
     def definition(self) -> dict[str, Any]:
-        body = Instance.definition(self) | {"Kind": self.kind, "Port": self.sidecar_port}
+        body: dict[str, Any] = Instance.definition(self) | {"Kind": self.kind, "Port": self.sidecar_port}
         del body["Connect"]
         body["Check"]["Name"] = GATEWAY_CHECK
         host, port = self.wan_bind

@@ -110,19 +110,17 @@ def instance_options(function: FC, *, takes_variables: bool = False) -> FC:
     return function
 
 
-def run_instance(
-    api: "ApiClient", service: str, application: Sequence[str], params: Mapping[str, Any]
-) -> int:
+def run_instance(api: ApiClient, service: str, application: Sequence[str], params: Mapping[str, Any]) -> int:
     return supervise(api, build_instance(api, service, params), application, params)
 
 
 def supervise(
-    api: "ApiClient",
-    instance: "Instance",
+    api: ApiClient,
+    instance: Instance,
     application: Sequence[str],
     params: Mapping[str, Any],
     user: pwd.struct_passwd | None = None,
-    holder: "RedirectController | None" = None,
+    holder: RedirectController | None = None,
 ) -> int:
     """Registers the instance, and runs its sidecar and its application, if any.
     Returns the exit code after a signal or the application's exit. Raises WeftError.
@@ -206,8 +204,8 @@ def supervise(
 
 
 def _reparse_options(
-    api: "ApiClient", params: Mapping[str, Any], running: "Instance", variables: Mapping[str, str]
-) -> "tuple[Instance, Checks] | None":
+    api: ApiClient, params: Mapping[str, Any], running: Instance, variables: Mapping[str, str]
+) -> tuple[Instance, Checks] | None:
     """Returns the instance and checks that result if the WEFT_* `variables` override the options `params`.
 
     Returns None if they cannot be applied to the `running` instance: they are invalid, name another instance,
@@ -247,7 +245,7 @@ def _reparse_options(
     return replace(wanted, **{name: getattr(running, name) for name in kept}), checks
 
 
-def build_checks(params: Mapping[str, Any]) -> "Checks":
+def build_checks(params: Mapping[str, Any]) -> Checks:
     """Builds the health checks from --check-http, --check-grpc and --public-port. Raises UsageError."""
     from .application_check import Checks
 
@@ -268,7 +266,7 @@ def _without_secrets(environment: Mapping[str, str], passes_token: bool) -> dict
     }
 
 
-def build_instance(api: "ApiClient", service: str, params: Mapping[str, Any]) -> "Instance":
+def build_instance(api: ApiClient, service: str, params: Mapping[str, Any]) -> Instance:
     from .application_check import LOOPBACK
     from .instance import Instance, free_port, own_address
 
@@ -305,7 +303,7 @@ def build_instance(api: "ApiClient", service: str, params: Mapping[str, Any]) ->
     )
 
 
-def parse_upstream(text: str) -> "Upstream":
+def parse_upstream(text: str) -> Upstream:
     """Parses one --upstream value. Raises BadParameter."""
     from .instance import UPSTREAM_HOST, Upstream
 

@@ -74,7 +74,7 @@ def _has_only(api: ApiClient, own: Sidecar, target: Target, failover: list[Targe
     return True
 
 
-def _fetch_entries(api: ApiClient, target: Target) -> "list[ServiceEntry]":
+def _fetch_entries(api: ApiClient, target: Target) -> list[ServiceEntry]:
     query = {"peer": target["Peer"]} if target.get("Peer") else {"dc": target["Datacenter"]}
     if expression := target["Subset"].get("Filter"):
         query["filter"] = expression
@@ -82,7 +82,7 @@ def _fetch_entries(api: ApiClient, target: Target) -> "list[ServiceEntry]":
     return entries
 
 
-def _healthy(entries: "list[ServiceEntry]", own: Sidecar) -> set[Sidecar]:
+def _healthy(entries: list[ServiceEntry], own: Sidecar) -> set[Sidecar]:
     """Returns each sidecar that gets calls, or would without our own maintenance."""
     healthy = set()
     for entry in entries:

@@ -18,7 +18,7 @@ class Process:
     pid: int
     group: int
     name: str
-    children: "tuple[Process, ...]"
+    children: tuple[Process, ...]
 
 
 def adopt_orphans() -> None:

@@ -90,7 +90,7 @@ class RowAddresses:
         """Returns the host of each row, and the listeners' ports. Raises Unavailable, Replaced."""
         rows = self._keeper.state.rows
         hosts = [host_for(rows, entry.id, entry.row) for entry in found]
-        found = list(map(_with_proven_likeness, found, map(rows.get, hosts)))
+        found = list(map(_with_proven_likeness, found, map(rows.get, hosts), strict=False))
         wish = _Wish(found)
         pairs = list(zip(hosts, found, strict=True))
         if all(host in self._given and rows.get(host) == it.row for host, it in pairs) and self._listens(

@@ -91,7 +91,7 @@ class InstanceSupervisor:
         self,
         registration: Registration,
         options: SupervisorSettings,
-        redirect: "RedirectController | None" = None,
+        redirect: RedirectController | None = None,
     ) -> None:
         self._redirect = redirect
         self._registration = registration
@@ -326,7 +326,7 @@ class InstanceSupervisor:
 
     # --- while it runs ---
 
-    async def _watch_redirect(self, redirect: "RedirectController") -> None:
+    async def _watch_redirect(self, redirect: RedirectController) -> None:
         try:
             await redirect.watch_sidecar()
         except WeftError as error:  # the application must not run without its rules

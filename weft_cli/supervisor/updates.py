@@ -109,7 +109,7 @@ def ask(state_dir: Path, message: Update | Request) -> Reply | None:
         try:
             supervisor.sendall(msgspec.json.encode(message) + b"\n")
             reply = msgspec.json.decode(replies.readline(REPLY_BYTES_MAX), type=Reply)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             raise EnvironmentProblem("the running sidecar did not answer; run the command again") from None
     if reply.error:
         raise EnvironmentProblem(f"{reply.error}; nothing has changed")
@@ -163,7 +163,7 @@ async def _handle_client(client: socket.socket, handle: Handler) -> None:
             reply = await handle(_decode(await asyncio.wait_for(reader.readline(), TIMEOUT_S)))
         except WeftError as error:
             reply = Reply(error=str(error))
-        except (ValueError, msgspec.DecodeError):
+        except ValueError, msgspec.DecodeError:
             reply = Reply()
         writer.write(msgspec.json.encode(reply) + b"\n")
 

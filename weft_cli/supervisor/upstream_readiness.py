@@ -62,7 +62,7 @@ def get_admin_json(ready: Path, path: str) -> dict[str, Any]:
         with contextlib.closing(sidecar):
             sidecar.request("GET", path)
             return dict(json.load(sidecar.getresponse()))
-    except (OSError, http.client.HTTPException, ValueError):
+    except OSError, http.client.HTTPException, ValueError:
         return {}
 
 

@@ -42,20 +42,20 @@ class Field:
     def __bool__(self) -> bool:
         return self.value not in (None, "", [])
 
-    def __getitem__(self, key: str) -> "Field":
+    def __getitem__(self, key: str) -> Field:
         members = self._object()
         wanted = canonical_key(key)
         self._spend(len(members), sum(map(len, members)))
         spelling = next((name for name in members if canonical_key(name) == wanted), key)
         return self._child(spelling, members.get(spelling))
 
-    def __iter__(self) -> Iterator["Field"]:
+    def __iter__(self) -> Iterator[Field]:
         if self and not isinstance(self.value, list):
             self.fail("must be a list")
         self._is_entered = True
         return (self._child(at, item) for at, item in enumerate(self.value or ()))
 
-    def pairs(self) -> list[tuple[str, "Field"]]:
+    def pairs(self) -> list[tuple[str, Field]]:
         """Returns the object's (key, field) pairs. Use it for maps with user-chosen keys, such as labels."""
         return [(key, self._child(key, value)) for key, value in self._object().items()]
 
@@ -103,7 +103,7 @@ class Field:
     def flag(self) -> bool:
         return self.choice("false", "true", "no", "yes", "off", "on") in ("true", "yes", "on")
 
-    def unread_fields(self) -> Iterator["Field"]:
+    def unread_fields(self) -> Iterator[Field]:
         """Yields the non-empty fields that were never read, without descending into them."""
         if self._is_read or not self:
             return
@@ -128,7 +128,7 @@ class Field:
         self._is_entered = True
         return self.value or {}
 
-    def _child(self, key: str | int, value: Any) -> "Field":
+    def _child(self, key: str | int, value: Any) -> Field:
         self._spend(1, len(self.path))
         if key not in self._children:
             step = f"[{key}]" if isinstance(key, int) else f".{key}" if self.path else key

@@ -145,5 +145,5 @@ def _parse_json_object(text: str) -> Mapping[str, Any]:
 def _command_output(*command: str) -> str:
     try:
         return subprocess.run(command, capture_output=True, timeout=TIMEOUT_S).stdout.decode(errors="replace")
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""

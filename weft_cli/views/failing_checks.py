@@ -13,7 +13,7 @@ LINE_CHARS_MAX = 200  # a check's output is cut to this length; --format json sh
 
 
 def failure_lines(
-    entries: Iterable["ServiceEntry"], passed: Mapping[tuple[str, str], datetime], now: datetime
+    entries: Iterable[ServiceEntry], passed: Mapping[tuple[str, str], datetime], now: datetime
 ) -> Iterator[str]:
     """Yields a line for each failing check in a response of /v1/health/service.
     `passed` maps (node, check id) to the time of the last pass, if that is known.
@@ -25,11 +25,11 @@ def failure_lines(
                 yield format_check(entry["Service"]["ID"], check, passed_at, now)
 
 
-def is_maintenance(check: "HealthCheck") -> bool:
+def is_maintenance(check: HealthCheck) -> bool:
     return check["CheckID"].startswith(("_service_maintenance:", "_node_maintenance"))
 
 
-def last_passed(checks: Mapping[str, "HealthCheck"]) -> dict[tuple[str, str], datetime]:
+def last_passed(checks: Mapping[str, HealthCheck]) -> dict[tuple[str, str], datetime]:
     """Maps (node, check id) to the time of the last pass. `checks` is the response of /v1/agent/checks."""
     return {
         (row["Node"], row["CheckID"]): datetime.fromisoformat(row["LastPassing"])
@@ -39,8 +39,8 @@ def last_passed(checks: Mapping[str, "HealthCheck"]) -> dict[tuple[str, str], da
 
 
 def with_latest_output(
-    entries: Iterable["ServiceEntry"], checks: Mapping[str, "HealthCheck"]
-) -> Iterator["ServiceEntry"]:
+    entries: Iterable[ServiceEntry], checks: Mapping[str, HealthCheck]
+) -> Iterator[ServiceEntry]:
     """Yields the catalog's health `entries` with the newer outputs from the agent's `checks`. While a check's
     status stays the same, its output reaches the catalog only after a delay."""
     latest = {
@@ -57,7 +57,7 @@ def with_latest_output(
         yield {**entry, "Checks": own}
 
 
-def format_check(instance: str, check: "HealthCheck", passed: datetime | None, now: datetime) -> str:
+def format_check(instance: str, check: HealthCheck, passed: datetime | None, now: datetime) -> str:
     if is_maintenance(check):
         return f"{instance} is in maintenance: {_first_line(check['Notes'])}"
     output = _first_line(check["Output"]) or f"check {check['Name']} has no output yet"

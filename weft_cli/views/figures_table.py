@@ -20,7 +20,7 @@ class Page(NamedTuple):
     wraps: bool = False
 
     @classmethod
-    def from_console(cls, console: Console) -> "Page":
+    def from_console(cls, console: Console) -> Page:
         return cls(console.width, console.is_terminal)
 
     def wrap_text(self, text: str, style: str = "", indent: str = "", hanging: str = "  ") -> list[Text]:
@@ -66,7 +66,7 @@ def _fit_columns(names: Sequence[Sequence[str]], room: int) -> list[int]:
     """Returns column widths within `room` that hold as many names as possible, shortest first."""
     widths = [0] * len(names[0])
     for needed in sorted(([*map(cell_len, row_names)] for row_names in names), key=sum):
-        if _total_width(wider := [*map(max, widths, needed)]) <= room:
+        if _total_width(wider := [*map(max, widths, needed, strict=False)]) <= room:
             widths = wider
     return widths
 

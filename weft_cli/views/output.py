@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 import orjson
@@ -12,10 +12,11 @@ from weft.telemetry import journal
 
 UNCHANGED = "unchanged"
 CLIENT_KEY = "weft.api"  # the key of the command's ApiClient in click's `context.meta`
-F = TypeVar("F", bound=Callable[..., Any])
 
 
-def format_option(*forms: str, what: str = "The output format.", **settings: Any) -> Callable[[F], F]:
+def format_option[F: Callable[..., Any]](
+    *forms: str, what: str = "The output format.", **settings: Any
+) -> Callable[[F], F]:
     """Adds `--format`, given to the command as `form`. The first form is the default."""
     return click.option(
         "--format",
@@ -28,11 +29,11 @@ def format_option(*forms: str, what: str = "The output format.", **settings: Any
     )
 
 
-def takes_format(function: F) -> F:
+def takes_format[F: Callable[..., Any]](function: F) -> F:
     return format_option("text", "json")(function)
 
 
-def prints_json(function: F) -> F:
+def prints_json[F: Callable[..., Any]](function: F) -> F:
     return format_option("json", what="The output is always JSON.", expose_value=False)(function)
 
 

@@ -3,7 +3,7 @@
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from rich.console import Console
 from rich.text import Text
@@ -43,12 +43,11 @@ _ORDERS: dict[str, Callable[[Judged], Any]] = {
     "p99": lambda row: -row["P99Ms"],
 }
 _FIGURES = ("requests", "errors", "given up", "refused", "p50", "p99")
-_Entry = TypeVar("_Entry", bound=Judged)
 
 
-class _Kind(NamedTuple, Generic[_Entry]):
+class _Kind[Entry: Judged](NamedTuple):
     headings: tuple[str, ...]
-    names: Callable[[_Entry], tuple[str, ...]]
+    names: Callable[[Entry], tuple[str, ...]]
 
 
 def _subset(route: RouteTraffic) -> str:
@@ -102,7 +101,7 @@ def render_screen(
         lines += page.wrap_text(note, "yellow")
     sections = [_text_section(page, [*failure_origins(graph)], "bold red")]
 
-    def add_table(kind: _Kind[_Entry], entries: Sequence[_Entry]) -> None:
+    def add_table[Entry: Judged](kind: _Kind[Entry], entries: Sequence[Entry]) -> None:
         if entries:
             order = kind.names if sort == "name" else _ORDERS[sort]
             sections.append(_table(page, kind, sorted(entries, key=order), graph, height))
@@ -137,7 +136,9 @@ def _text_section(page: Page, texts: Sequence[str], style: str) -> _Section:
     return _Section([], [page.wrap_text(text, style) for text in texts], len(texts))
 
 
-def _table(page: Page, kind: _Kind[_Entry], entries: Sequence[_Entry], graph: Graph, height: int) -> _Section:
+def _table[Entry: Judged](
+    page: Page, kind: _Kind[Entry], entries: Sequence[Entry], graph: Graph, height: int
+) -> _Section:
     has_refusals = any(entry["Refused"] for entry in entries)
     columns = [figure for figure in _FIGURES if has_refusals or figure != "refused"]
     rows = [_row(kind, entry, graph) for entry in entries[: max(2, height)]]
@@ -145,7 +146,7 @@ def _table(page: Page, kind: _Kind[_Entry], entries: Sequence[_Entry], graph: Gr
     return _Section(header, blocks, len(entries))
 
 
-def _row(kind: _Kind[_Entry], figures: _Entry, graph: Graph) -> Row:
+def _row[Entry: Judged](kind: _Kind[Entry], figures: Entry, graph: Graph) -> Row:
     facts = []
     if began := format_failing_since(figures, graph):
         facts.append(f"failing {began}")

@@ -3,7 +3,7 @@
 import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Annotated, NotRequired, TypedDict, TypeVar
+from typing import Annotated, NotRequired, TypedDict
 
 import orjson
 
@@ -34,7 +34,6 @@ from ...identity.login_rules import normalize_config
 from ..http.errors import BadRequest
 from ..http.tenancy import Tenancy
 
-T = TypeVar("T")
 _STAMPS = ("CreateIndex", "ModifyIndex", "CreateTime", "Legacy", "SharedWith")
 READ_ONLY = ("Hash", *_STAMPS)
 _TOKEN_READ_ONLY = (
@@ -173,7 +172,7 @@ def _to_grants(body: TokenBody | RoleBody, state: State) -> Grants:
     )
 
 
-def _unique(items: Iterable[T]) -> tuple[T, ...]:
+def _unique[T](items: Iterable[T]) -> tuple[T, ...]:
     return tuple(dict.fromkeys(items))
 
 

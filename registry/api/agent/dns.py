@@ -55,5 +55,5 @@ def _decode_query(text: str) -> bytes:
         raise BadRequest("Invalid dns: must be one base64url-encoded DNS query")
     try:
         return base64.b64decode(text + "=" * (-len(text) % 4), altchars="-_", validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise BadRequest("Invalid dns: must be one base64url-encoded DNS query") from None

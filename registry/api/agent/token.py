@@ -64,7 +64,7 @@ async def _check_default_token(call: Call, secret: str) -> None:
     """
     try:
         meant = await caller_for_token(call.parts, secret)
-    except (TokenUnknown, NoServers, NotReady):
+    except TokenUnknown, NoServers, NotReady:
         return  # accept a token that cannot be resolved, as Consul does: it grants nothing now
     if meant.may.allows("acl", "", Access.WRITE):
         call.caller.require("acl", "", Access.WRITE)

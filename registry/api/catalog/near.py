@@ -1,7 +1,6 @@
 """`?near=` sorts rows by the round-trip time from a node, estimated from coordinates."""
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 from ...catalog.distance import distance_sort_key
 from ...catalog.state import Read
@@ -10,11 +9,8 @@ from ..http import can_read
 from ..http.handling import ReadRequest
 from .common_parameters import NEAR
 
-T = TypeVar("T")
-R = TypeVar("R")
 
-
-def sort_by_distance(
+def sort_by_distance[T, R](
     reading: ReadRequest, read: Read[T], rows: Iterable[R], node_of: Callable[[R], str]
 ) -> tuple[Read[T], list[R]]:
     """Sorts `rows` by distance from the `?near=` node. Also returns `read`, extended to watch coordinates.

@@ -1,7 +1,6 @@
 """The services behind each gateway, and the special handling of gateways' config entries."""
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -40,8 +39,6 @@ from ..http.declare import Routes
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.operation import Sees
 from ..http.permission import PER_ROW
-
-T = TypeVar("T")
 
 ROUTES = Routes("catalog")
 _GATEWAY = parameters.text("gateway", "The gateway's service name.")
@@ -163,6 +160,6 @@ def _format_time(unix_ms: int) -> str:
     return rfc3339_ms(unix_ms) if unix_ms else ""
 
 
-def add_status_watches(state: State, kind: str, read: Read[T], entries: Iterable[Entry]) -> Read[T]:
+def add_status_watches[T](state: State, kind: str, read: Read[T], entries: Iterable[Entry]) -> Read[T]:
     """Adds watch keys to `read`, so that a blocking query also wakes if a config entry's `Status` changes."""
     return state.read(read.rows, *read.keys, *status_watch_keys(kind), *sorted(backend_watch_keys(entries)))

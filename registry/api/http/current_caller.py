@@ -29,5 +29,5 @@ async def is_still_allowed(call: Call, allowed: Callable[[Caller], bool]) -> boo
     """Whether the call's stream may continue. Returns False if the token cannot be resolved."""
     try:
         return allowed(await refresh_caller(call))
-    except (TokenUnknown, NoServers, NotReady, PermissionDenied):
+    except TokenUnknown, NoServers, NotReady, PermissionDenied:
         return False

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import wraps
 from inspect import iscoroutinefunction
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import structs
 
@@ -22,7 +22,6 @@ from .operation import Fact, Operation, Status
 from .permission import Guard
 from .route import Requires, Route, get_route, write
 
-Handler = TypeVar("Handler", bound=Callable[..., Any])
 Option = Callable[[Route], Route]
 
 
@@ -34,7 +33,7 @@ class Routes:
         self._before = before
         self._routes: dict[tuple[str, str], list[Route]] = {}
 
-    def add(
+    def add[Handler: Callable[..., Any]](
         self, line: str, guard: Guard, answer: object, *more: Fact | Option, **settings: Any
     ) -> Callable[[Handler], Handler]:
         """`answer` is the type of the answer 200, or None if that is empty. `settings` are fields of `Route`.

@@ -88,7 +88,7 @@ async def _fetch_from_other_servers(call: Call, path: str, token: str) -> Reply 
             try:
                 async with asyncio.timeout(REQUEST_TIMEOUT_S):
                     return await stack.enter_async_context(client.get(address, f"{path}?stale", token))
-            except (aiohttp.ClientError, OSError):
+            except aiohttp.ClientError, OSError:
                 return None
 
         addresses = (row.address(HTTPS_META) for row in other_servers(log.view(), log.status().server_id))

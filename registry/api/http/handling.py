@@ -5,7 +5,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec import Struct
 
@@ -81,32 +81,32 @@ class ServerDependencies:
 
     tls: ServerTls
     admission: Admission
-    access: "ServerAccess"
+    access: ServerAccess
     leaves: ServiceLeaves
-    external_ca: "ExternalCa"
-    certificate_keys: "CertificateKeys"
-    session_timers: "SessionTimers"
+    external_ca: ExternalCa
+    certificate_keys: CertificateKeys
+    session_timers: SessionTimers
     aggregator: Aggregator
     tap_hub: TapHub
     scraped_applications: ScrapedApplications
     canaries: Canaries
     watches: Watches
-    seen_calls: "SeenCalls"
-    injections: "Injections"
+    seen_calls: SeenCalls
+    injections: Injections
     proxies: Proxies
-    pusher: "Pusher"
+    pusher: Pusher
     lag: LoopLag
     leases: LeaseTable
     peer_links: PeerLinks
-    restorer: "Restorer"
-    enroller: "Enroller"
-    secrets: "SecretsManager"
-    cluster_info: "ClusterInfo"
-    rivals: "Rivals"
+    restorer: Restorer
+    enroller: Enroller
+    secrets: SecretsManager
+    cluster_info: ClusterInfo
+    rivals: Rivals
     dns: DnsResolver  # answers on behalf of agents
-    key_sets: "KeySets"  # the signing keys of auth methods
-    provider_checks: "ProviderChecks"
-    oidc: "OidcProviders"
+    key_sets: KeySets  # the signing keys of auth methods
+    provider_checks: ProviderChecks
+    oidc: OidcProviders
     is_dev: bool  # the process is `weft dev`
     members: Members | None  # None with etcd, which manages its own members
     authenticator: Authenticator | None  # None without ACLs
@@ -248,5 +248,5 @@ class Call(Struct, frozen=True):
         return json_reply(value, pretty=self.query.flag("pretty"), headers=headers)
 
 
-ReadHandler: TypeAlias = Callable[[ReadRequest], ReadResult]
-CallHandler: TypeAlias = Callable[[Call], Awaitable[Reply]]
+type ReadHandler = Callable[[ReadRequest], ReadResult]
+type CallHandler = Callable[[Call], Awaitable[Reply]]

@@ -1,6 +1,6 @@
 """What a route declares for OpenAPI and the manual."""
 
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 from msgspec import Struct
 
@@ -8,7 +8,6 @@ from weft.answers.marks import Media
 
 from .parameters import Parameter
 
-T = TypeVar("T")
 Text = Annotated[str, Media("text/plain")]
 Binary = Annotated[bytes, Media("application/octet-stream")]
 
@@ -57,5 +56,5 @@ class Operation(Struct, frozen=True):
     body: Any  # the type of the request's body, or None
     facts: tuple[Fact, ...]
 
-    def all(self, kind: type[T]) -> list[T]:
+    def all[T](self, kind: type[T]) -> list[T]:
         return [fact for fact in self.facts if isinstance(fact, kind)]

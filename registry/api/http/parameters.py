@@ -1,7 +1,7 @@
 """Declares the parameters of queries and paths. A route lists them, and its handler reads them by `of`."""
 
 from collections.abc import Callable
-from typing import Annotated, Any, Generic, TypeVar
+from typing import Annotated, Any
 
 from msgspec import Struct
 
@@ -10,11 +10,10 @@ from weft.answers import Duration, Schema
 from .errors import BadRequest
 from .query import Query
 
-T = TypeVar("T")
 Unsigned = Annotated[int, Schema("uint64")]
 
 
-class Parameter(Struct, Generic[T], frozen=True):
+class Parameter[T](Struct, frozen=True):
     name: str
     about: str
     hint: Any  # its type in OpenAPI; None for a flag

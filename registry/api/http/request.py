@@ -1,7 +1,6 @@
 """The request that the guards and the audit log see. It came by HTTP, or on an agent's link."""
 
 import asyncio
-from typing import TypeAlias
 
 from aiohttp import web
 from multidict import CIMultiDict, CIMultiDictProxy
@@ -44,4 +43,4 @@ class BufferedRequest:
         return self.opening.clone(method=self.method, rel_url=self.rel_url, headers=self.headers)
 
 
-Request: TypeAlias = web.BaseRequest | BufferedRequest
+type Request = web.BaseRequest | BufferedRequest

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 from operator import itemgetter
-from typing import TypeVar
 
 from weft.answers import traffic as answers
 from weft.protocol.instance_states import Rank, State
@@ -49,7 +48,6 @@ ROWS_MAX = {"Instances": 1000, "Routes": 100, "Methods": 100}
 NO_ROUTES_NOTE = "The history holds no routes and no methods. A window of up to 60s that ends now has them."
 
 
-_Row = TypeVar("_Row", answers.InstanceTraffic, answers.RouteTraffic, answers.MethodTraffic)
 _Rank = tuple[Health, float, int]
 
 
@@ -106,7 +104,9 @@ def _rank(health: Health, figures: Figures) -> _Rank:
     return health, -figures.bad / (figures.requests or 1), -figures.requests
 
 
-def _worst_first(key: str, rows: list[tuple[_Rank, _Row]], notes: list[str]) -> list[_Row]:
+def _worst_first[Row: (answers.InstanceTraffic, answers.RouteTraffic, answers.MethodTraffic)](
+    key: str, rows: list[tuple[_Rank, Row]], notes: list[str]
+) -> list[Row]:
     """Adds to `notes` if it leaves rows out."""
     if len(rows) > ROWS_MAX[key]:
         notes.append(f"This lists the worst {ROWS_MAX[key]:,} of {len(rows):,} {key.lower()}.")

@@ -327,7 +327,7 @@ def _is_valid(cached: _CachedAnswer, reading: CachedTraffic, state: State) -> bo
     large mesh, only a change of chaos experiments or of the tables that authorise calls does."""
     if reading.cheap_at is not None:
         return cached.state is state
-    has_same_rules = all(map(is_, policy_tables(cached.state), policy_tables(state)))
+    has_same_rules = all(map(is_, policy_tables(cached.state), policy_tables(state), strict=False))
     return has_same_rules and cached.state[EXPERIMENTS] is state[EXPERIMENTS]
 
 

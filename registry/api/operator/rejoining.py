@@ -56,7 +56,7 @@ async def rejoin(call: Call, body: Annotated[bytes, Schema("object")]) -> Reply:
         raise BodyTooLarge(REQUEST_BYTES_MAX, len(body))
     try:
         request = json_format.Parse(body, RejoinRequest(), ignore_unknown_fields=True)
-    except (json_format.ParseError, UnicodeDecodeError):
+    except json_format.ParseError, UnicodeDecodeError:
         # Drop the parser's error, which may quote a secret.
         raise Undecodable("the body is not a valid weft.agent.v1.RejoinRequest") from None
     server = call.parts.server

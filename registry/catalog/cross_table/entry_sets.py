@@ -74,7 +74,7 @@ def _write_from_pb(write: EntryWrite) -> Write:
     return Write(key, entry, write.body, write.owner)
 
 
-def refuse_if_changed(state: State, keys: Iterable[EntryKey], since: int) -> Generator[None, None, None]:
+def refuse_if_changed(state: State, keys: Iterable[EntryKey], since: int) -> Generator[None]:
     """Raises Conflict if a change after number `since` has touched one of the config entries."""
     head = state[HISTORY_HEAD]
     conflicts = []

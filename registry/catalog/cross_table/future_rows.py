@@ -22,7 +22,7 @@ from ..tables.sessions import LOCK_DELAY_MS_MAX
 from ..tables.virtual_addresses import FREED_ADDRESSES, REUSE_DELAY_MS
 
 
-def clamp_timers(draft: Draft) -> Generator[None, None, None]:
+def clamp_timers(draft: Draft) -> Generator[None]:
     """Moves back the start of each timer, such as a lock delay, from the future to now."""
     before = draft.state.mutable_copy()
     now_ms = draft.now_ms
@@ -47,7 +47,7 @@ def clamp_timers(draft: Draft) -> Generator[None, None, None]:
             draft.put(PEER_HEALTH, replace(health, fresh_ms=now_ms))
 
 
-def clamp_token_times(draft: Draft) -> Generator[None, None, None]:
+def clamp_token_times(draft: Draft) -> Generator[None]:
     """Moves a token's creation time from the future to now. The token keeps its TTL."""
     before = draft.state.mutable_copy()
     now_ms = draft.now_ms

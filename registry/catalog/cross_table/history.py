@@ -113,7 +113,7 @@ def add_change(
     return str(number)
 
 
-def _record_applied(draft: Draft, command: ApplyEntries, number: int) -> Generator[None, None, None]:
+def _record_applied(draft: Draft, command: ApplyEntries, number: int) -> Generator[None]:
     """Records each entry's last applied version. An automatic rollback restores the previous record."""
     for write in command.writes:
         key = write.kind, write.name
@@ -157,7 +157,7 @@ def _is_full(state: State) -> bool:
     return is_long or state[HISTORY_HEAD].size > BYTES_MAX
 
 
-def _trim_history(draft: Draft) -> Generator[None, None, None]:
+def _trim_history(draft: Draft) -> Generator[None]:
     """Deletes the oldest changes with their revisions, while the history is over its size limits.
 
     The newest change stays, and so do those that are still monitored and may be rolled back.

@@ -317,7 +317,7 @@ def _apply_forget(draft: Draft, command: pb.ForgetPeering) -> str:
     return ""
 
 
-def _delete_peering(draft: Draft, name: str) -> Generator[None, None, None]:
+def _delete_peering(draft: Draft, name: str) -> Generator[None]:
     for count, row in enumerate(draft.state[IMPORTED_SERVICES].prefix((name,)), 1):
         draft.delete(IMPORTED_SERVICES, row)
         if not count % _ROWS_PER_STEP:
@@ -329,7 +329,7 @@ def _delete_peering(draft: Draft, name: str) -> Generator[None, None, None]:
 # Restores
 
 
-def reconcile_after_restore(draft: Draft, before: State, epoch: str) -> Generator[None, None, None]:
+def reconcile_after_restore(draft: Draft, before: State, epoch: str) -> Generator[None]:
     """Prevents a restored snapshot from bringing back used peering tokens and deleted peerings.
 
     A cluster that restores its own snapshot keeps its present peerings, imports and consents. Any other
@@ -346,7 +346,7 @@ def reconcile_after_restore(draft: Draft, before: State, epoch: str) -> Generato
             yield from delete_imported_acl(draft, link.name)
 
 
-def _preserve_peerings(draft: Draft, before: State) -> Generator[None, None, None]:
+def _preserve_peerings(draft: Draft, before: State) -> Generator[None]:
     """Copies the peering tables row by row, so that the triggers of other tables run."""
     tables: tuple[Any, ...] = (
         *(PEERINGS, PEER_LINKS, DELETED_LINKS, FORMER_PEERS, PEER_HEALTH),

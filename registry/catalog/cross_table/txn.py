@@ -3,7 +3,6 @@
 import base64
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import TypeVar
 
 import orjson
 
@@ -26,7 +25,6 @@ TXN_OPS_MAX = 128
 TXN_RESULT_BYTES_MAX = 2 * 1024 * 1024
 """The size limit for the results of a write transaction, which the leader sends as one message."""
 
-R = TypeVar("R", Node, Service, Check)
 _Verb = kv_pb2.KvOp
 _Results = Generator[None, None, list[txn_pb2.TxnResult]]
 Failures = list[tuple[int, str]]
@@ -227,7 +225,7 @@ def _require_node(draft: Draft, name: str) -> Node:
     return node
 
 
-def _run_row_op(
+def _run_row_op[R: (Node, Service, Check)](
     op: txn_pb2.TxnOp,
     what: str,
     get: Callable[[], R | None],

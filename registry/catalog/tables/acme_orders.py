@@ -66,7 +66,7 @@ class AcmeOrder:
     def problem(self) -> str:
         return self.error or self.aside_error
 
-    def without_renewal_info(self) -> "AcmeOrder":
+    def without_renewal_info(self) -> AcmeOrder:
         """Returns a copy without the ACME renewal information (RFC 9773), which holds for one certificate."""
         return replace(
             self, checked_ms=0, check_pause_ms=0, check_failures=0, window_start_ms=0, window_end_ms=0
@@ -112,7 +112,8 @@ def set_acme_order(stamp: Stamp, row: AcmeOrder) -> Command:
 def _apply_set_acme_order(draft: Draft, command: SetAcmeOrder) -> str:
     state = draft.state
     old = get_order(draft.state, command.name)
-    values = {name: getattr(command, name) for name in ORDER_FIELDS} | {"aside": tuple(command.aside)}
+    values = {name: getattr(command, name) for name in ORDER_FIELDS}
+    values["aside"] = tuple(command.aside)
     row = AcmeOrder(**values, issued_index=old.issued_index if command.chain == old.chain else draft.index)
     has_entry = (AcmeCertificate.KIND, row.name) in state[CONFIG_ENTRIES]
     if not has_entry or old.indexes.modify != command.expected_index:

@@ -60,7 +60,7 @@ class CaSettings:
     root_ttl_ms: int = ROOT_TTL_DEFAULT // timedelta(milliseconds=1)
     csr_per_s_max: int = CSR_PER_S_DEFAULT  # for all clients together; 0 means no limit
 
-    def with_leaf_ttl(self, leaf_ttl_ms: int) -> "CaSettings":
+    def with_leaf_ttl(self, leaf_ttl_ms: int) -> CaSettings:
         return replace(self, leaf_ttl_ms=leaf_ttl_ms)
 
 

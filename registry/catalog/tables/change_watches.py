@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import IntEnum, StrEnum
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from weft.pb.catalog.v1 import change_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -158,7 +158,7 @@ def verdict_to_pb(number: int, verdict: Verdict, findings: Iterable[Finding] = (
 
 def _finding_to_pb(finding: Finding) -> change_pb2.EndWatch.Finding:
     """Forged reports can make a count negative or absurd, which must not keep the watch from ending."""
-    counts = {
+    counts: dict[str, Any] = {
         name: max(0, min(value, COUNT_MAX)) for name, value in finding._asdict().items() if type(value) is int
     }
     return change_pb2.EndWatch.Finding(**finding._asdict() | counts)

@@ -384,4 +384,5 @@ def check_from_pb(row: state_pb2.Check) -> Check:
 def _intern_definition(encoded: bytes) -> CheckDefinition:
     row = state_pb2.CheckDefinition.FromString(encoded)
     fields = {name: getattr(row, name) for name in _DEFINITION_FIELDS}
-    return CheckDefinition(**fields | {"args": tuple(row.args)})
+    fields["args"] = tuple(row.args)
+    return CheckDefinition(**fields)

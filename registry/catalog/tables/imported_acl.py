@@ -81,7 +81,7 @@ def put_imported(draft: Draft, peer: str, key: str, body: bytes) -> None:
         draft.delete_key(IMPORTED_ACL, peer, kind, own_id)
 
 
-def delete_imported_acl(draft: Draft, peer: str) -> Generator[None, None, None]:
+def delete_imported_acl(draft: Draft, peer: str) -> Generator[None]:
     for row in draft.state[IMPORTED_ACL].prefix((peer,)):
         draft.delete(IMPORTED_ACL, row)
         yield

@@ -234,7 +234,7 @@ def run_op(draft: Draft, op: kv_pb2.KvOp) -> bool:
     return True
 
 
-def delete_tree(draft: Draft, prefix: str) -> Generator[None, None, None]:
+def delete_tree(draft: Draft, prefix: str) -> Generator[None]:
     for count, row in enumerate(scan_prefix(draft.state, prefix), 1):
         draft.delete(KV, row)
         if not count % ROWS_PER_STEP:

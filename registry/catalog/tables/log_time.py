@@ -31,7 +31,7 @@ class Settled:
     jump_ms: int = 0
     doubt_until_ms: int = 0
 
-    def advance(self, ran_ms: int, now_ms: int, doubt_ms: int) -> "Settled":
+    def advance(self, ran_ms: int, now_ms: int, doubt_ms: int) -> Settled:
         """Returns this time advanced by `ran_ms`, the time that the servers have run since.
 
         If the wall clock (`now_ms`) has jumped ahead, the jump counts only after they have run `doubt_ms`
@@ -65,7 +65,7 @@ class LogTime:
     tokens: Settled
     void_until_ms: int = 0
 
-    def advance(self, ran_ms: int, now_ms: int, leaf_ttl_ms: int) -> "LogTime":
+    def advance(self, ran_ms: int, now_ms: int, leaf_ttl_ms: int) -> LogTime:
         certificates = self.certificates.advance(ran_ms, now_ms, leaf_ttl_ms + SKEW_MS)
         tokens = self.tokens.advance(ran_ms, now_ms, TOKENS_GRACE_MS)
         return LogTime(self.index, now_ms, certificates, tokens, self.void_until_ms)

@@ -58,7 +58,7 @@ class Member:
     is_dead: bool = False
     indexes: Indexes = NO_INDEXES
 
-    def replaces(self, old: "Member | None") -> bool:
+    def replaces(self, old: Member | None) -> bool:
         """Whether a new machine has joined under the name, and not the one that had it before."""
         has_joined = old is None or old.joined_ms != self.joined_ms
         return has_joined and not self.key_digest  # only an agent that returns has a key digest

@@ -24,7 +24,7 @@ class _Grant(NamedTuple):
     network: Network | None
     rule: EgressRule
 
-    def covers(self, other: "_Grant") -> bool:
+    def covers(self, other: _Grant) -> bool:
         own = self.rule
         its = other.rule
         return _allows_all(own.ports, its.ports) and _allows_all(own.sources, its.sources)

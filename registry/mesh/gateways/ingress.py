@@ -79,7 +79,7 @@ class IngressPlanner:
         of_entries, of_services, plan = self._plans.get((row.kind, row.name), ((), None, None))
         if (
             plan
-            and all(map(is_, of_entries, entries))
+            and all(map(is_, of_entries, entries, strict=False))
             and (of_services is services or WATCH_SERVICES not in plan.keys)
         ):
             return plan

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 
@@ -18,7 +18,6 @@ from .address import EtcdAddress
 from .errors import EtcdDenied, EtcdRolledBack, EtcdUnreachable, HistoryCompacted
 from .order import History, rollback_error
 
-T = TypeVar("T")
 Metadata = tuple[tuple[str, str], ...]
 
 _OPTIONS = (
@@ -48,7 +47,7 @@ class _Endpoint:
         self.maintenance: Any = rpc.MaintenanceStub(channel)
 
 
-Request = Callable[[_Endpoint, Metadata], Awaitable[T]]
+type Request[T] = Callable[[_Endpoint, Metadata], Awaitable[T]]
 
 
 class Etcd:
@@ -153,7 +152,7 @@ class Etcd:
 
     async def watch(
         self, ranges: Sequence[tuple[bytes, bytes]], from_revision: int
-    ) -> AsyncGenerator[Sequence[pb.Event], None]:
+    ) -> AsyncGenerator[Sequence[pb.Event]]:
         """Yields the changes in the ranges (key, end) from a revision on, in order.
 
         The endpoint ends the stream if it loses contact with its leader.
@@ -212,7 +211,7 @@ class Etcd:
             raise
         return answer
 
-    async def _call(self, ask: Request[T], attempts: int = 0) -> T:
+    async def _call[T](self, ask: Request[T], attempts: int = 0) -> T:
         """Tries `attempts` endpoints, or all if that is 0. Signs in again if the token has expired."""
         left = attempts or len(self._endpoints)
         signed_in = False
@@ -230,7 +229,7 @@ class Etcd:
                 if not left:
                     raise
 
-    async def _call_endpoint(self, endpoint: int, ask: Request[T]) -> T:
+    async def _call_endpoint[T](self, endpoint: int, ask: Request[T]) -> T:
         with self._translate_errors(endpoint):
             if self._closed:
                 raise TryAnotherServer("this server is shutting down; try another server or retry later")

@@ -56,7 +56,7 @@ async def open_etcd(
     snapshot_after_bytes: int = limits.SNAPSHOT_AFTER_BYTES,
     outage_timeout_s: float = limits.OUTAGE_TIMEOUT_S,
     clock: Clock | None = None,
-) -> "EtcdLog":
+) -> EtcdLog:
     """Opens the log at an `etcd://` URL (see `address.py`), and applies all of it.
 
     `address` is this server's advertised address, and `data_dir` holds its id. Raises ConfigError,

@@ -32,7 +32,7 @@ class Reads:
                 await self._resolve_readers(waiting)
             await self._wake.wait()
 
-    async def _resolve_readers(self, waiting: "list[asyncio.Future[int]]") -> None:
+    async def _resolve_readers(self, waiting: list[asyncio.Future[int]]) -> None:
         try:
             index = await self._confirm()
         except (NotReady, DiskFull) as error:
@@ -51,7 +51,7 @@ class Reads:
         self._waiting = []
 
 
-def _fail(waiting: "list[asyncio.Future[int]]", error: Exception) -> None:
+def _fail(waiting: list[asyncio.Future[int]], error: Exception) -> None:
     for answer in waiting:
         if not answer.done():
             answer.set_exception(error)

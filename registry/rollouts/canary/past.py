@@ -45,7 +45,7 @@ class PreviousSteps:
         return tuple(rows[:ITEMS_MAX])
 
     @classmethod
-    def from_stored(cls, stored: tuple[CanaryBaseline, ...]) -> "PreviousSteps":
+    def from_stored(cls, stored: tuple[CanaryBaseline, ...]) -> PreviousSteps:
         counts = {row.measure: [*map(int, row.counts), 0, 0, 0, 0][:4] for row in stored}
         waiting, open_calls = (counts.get(name, (0, 0))[1] for name in ("waiting", "open"))
         if not counts.keys() >= _SHARES.keys():

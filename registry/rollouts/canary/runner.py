@@ -91,7 +91,7 @@ class Canaries:
                 log.warning("canary evaluation failed; retrying", service=row.name, error=str(error))
         await self.way_back.tick()
 
-    def _sync_trials(self, rows: "tuple[tuple[ConfigEntry, ServiceCanary], ...]") -> None:
+    def _sync_trials(self, rows: tuple[tuple[ConfigEntry, ServiceCanary], ...]) -> None:
         now = self._monotonic()
         state = self._log.view()
         self._pasts = {canary.name: self._previous_steps(canary) for _, canary in rows}

@@ -188,7 +188,7 @@ class Trial:
     def measure(self, canary: ServiceCanary, now_s: float, trust: Trust, old_trust: Trust) -> StepStats:
         """Samples the open calls, and returns all measurements so far. Call this about once a second."""
         old = self.old.whole(now_s, old_trust)
-        self._old_peak = Calls._make(map(max, self._old_peak, old.by_callers, old.by_called))
+        self._old_peak = Calls._make(map(max, self._old_peak, old.by_callers, old.by_called, strict=False))
         statuses = {str(operation): bits for operation, bits in self.new.operations.statuses.items()}
         return StepStats(
             canary,

@@ -35,7 +35,7 @@ class Before(NamedTuple):
         return Finding(Kind.TAKEN_BACK, 0, self.successes_per_minute, self.calls.failed, self.calls.ended)
 
     @classmethod
-    def from_finding(cls, finding: Finding) -> "Before":
+    def from_finding(cls, finding: Finding) -> Before:
         return cls(Calls(finding.old_calls, finding.old_bad), finding.calls)
 
 

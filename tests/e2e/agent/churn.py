@@ -269,7 +269,7 @@ class Churn:
     def _get(self, server: Server, path: str) -> Any:
         try:
             return self.cluster.ok(server, "GET", path)
-        except (OSError, AssertionError):
+        except OSError, AssertionError:
             return None
 
 

@@ -35,7 +35,7 @@ def ask(servers: list[Server], text: JoinText, node: str, csr_der: str, go: thre
     def answered() -> int:
         try:
             status = servers[next(turns) % len(servers)].call("PUT", "/v1/join", body, token="")[0]
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return 0  # it was killed
         return status if status in (200, 403) else 0
 

@@ -46,7 +46,9 @@ def _table(title, columns):
 
 def test_guide_tables_match_test_matrix(request):
     notes = "".join(f"{number}. {why}\n" for number, why in enumerate(NOTES, 1))
-    tables = "\n".join(filter(None, (*map(_table, GROUPS, GROUPS.values()), notes, _sentence())))
+    tables = "\n".join(
+        filter(None, (*map(_table, GROUPS, GROUPS.values(), strict=False), notes, _sentence()))
+    )
     text = PAGE.read_text()
     current = text.partition(BEGIN)[0] + BEGIN + tables + END + text.partition(END)[2]
     if request.config.getoption("--rewrite"):

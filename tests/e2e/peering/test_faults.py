@@ -93,7 +93,7 @@ class Blow:
     rotates: bool
 
     @classmethod
-    def draw(cls, dice: random.Random) -> "Blow":
+    def draw(cls, dice: random.Random) -> Blow:
         server = dice.choice(["leader", "leader", "follower", None])
         gateways = dice.sample(["gw1", "gw2"], dice.choice([0, 0, 1, 1, 1, 2]))
         return cls(server, gateways, dice.random() < 0.5, dice.random() < 0.7)

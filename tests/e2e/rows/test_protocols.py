@@ -232,7 +232,7 @@ async def test_connect_tunnel_requires_sni_matching_allowed_host(shop: Shop, tmp
                 await writer.start_tls(careless, server_hostname=asked)
                 writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
                 return await reader.read()
-        except (ssl.SSLError, ConnectionError, asyncio.IncompleteReadError):
+        except ssl.SSLError, ConnectionError, asyncio.IncompleteReadError:
             return b""
         finally:
             writer.close()

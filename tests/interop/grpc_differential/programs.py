@@ -40,7 +40,7 @@ class Reply(NamedTuple):
     request: bytes
 
     @classmethod
-    def parse(cls, message: bytes) -> "Reply":
+    def parse(cls, message: bytes) -> Reply:
         pid, left_ms, encoding, request = message.split(b" ", 3)
         return cls(int(pid), int(left_ms), encoding.decode(), request)
 
@@ -73,13 +73,13 @@ class Call:
             self.status, self.details = _STATUSES[event["code"]], event["details"]
             self._ended.set()
 
-    async def answered(self) -> "Call":
+    async def answered(self) -> Call:
         return await self._wait(self._answered)
 
-    async def ended(self) -> "Call":
+    async def ended(self) -> Call:
         return await self._wait(self._ended)
 
-    async def _wait(self, event: asyncio.Event) -> "Call":
+    async def _wait(self, event: asyncio.Event) -> Call:
         with suppress(TimeoutError):
             async with asyncio.timeout(PATIENCE_S):
                 await event.wait()

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from sidecar.policy.instance_wait import REPLACEMENT_WAIT_S
 from tests.support.waiting import until
@@ -21,8 +21,6 @@ PAUSE_S = 1.0  # between two rounds
 PINGED_S = 11.0  # grpc-go and grpc-java send no PING before ten seconds of silence
 OUTAGE_S = REPLACEMENT_WAIT_S + 4  # a sidecar hides a shorter one
 
-F = TypeVar("F", bound=Feature)
-
 
 @dataclass
 class Stage:
@@ -33,7 +31,7 @@ class Stage:
     neighbour: Neighbour
     least_s: float
 
-    def each(self, kind: type[F]) -> list[F]:
+    def each[F: Feature](self, kind: type[F]) -> list[F]:
         return [it for it in self.features if isinstance(it, kind)]
 
     async def round(self) -> None:

@@ -39,7 +39,7 @@ class Ask:
         goes = self.method == "DELETE" or "/deregister" in self.path or "/destroy/" in self.path
         return goes and colour in f"{self.path} {self.body}" and self.body != {"Node": f"{colour}-node"}
 
-    def about(self, colour: str, ids: Mapping[str, Any]) -> "Ask":
+    def about(self, colour: str, ids: Mapping[str, Any]) -> Ask:
         """The same without placeholders."""
         given = {name: _filled(getattr(self, name), colour, ids) for name in _TEXTS}
         return replace(self, **given)

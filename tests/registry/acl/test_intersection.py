@@ -33,7 +33,7 @@ def test_intersection_allows_only_access_granted_by_both_rule_sets():
         both = Authorizer(
             map(parse_rules, to_policy_texts(one.intersection(other))), default_allow=bool(seed % 2)
         )
-        assert list(answers(both)) == list(map(min, answers(one), answers(other))), seed
+        assert list(answers(both)) == list(map(min, answers(one), answers(other), strict=False)), seed
 
 
 def test_large_rule_set_round_trips_through_multiple_policies():

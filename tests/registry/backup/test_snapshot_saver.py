@@ -93,7 +93,7 @@ async def test_follower_prunes_old_snapshots_but_keeps_newest(
 class Follower:
     is_leader = False
 
-    def status(self) -> "Follower":
+    def status(self) -> Follower:
         return self
 
 

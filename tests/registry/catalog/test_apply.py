@@ -354,7 +354,7 @@ def test_a_known_command_with_any_content_never_raises(wild: tuple[int, bytes], 
     try:
         command = pb.Command.FromString(encoded)
         (check_proposal if version == COMMAND_VERSION else check_supported)(command)
-    except (DecodeError, UnknownCommand, InvalidCommand):
+    except DecodeError, UnknownCommand, InvalidCommand:
         return
     assert apply(MemoryCatalog.set_up().state, command, 3).state.index == 3
 

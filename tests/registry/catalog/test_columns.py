@@ -51,7 +51,11 @@ _services = st.builds(
 
 def _rows(kind: Layout, records: Iterable[bytes], row: Any) -> list[Any]:
     shared = Interner()
-    return [it for record in records for it in map(row, *kind.decode_columns(decode_batch(record), shared))]
+    return [
+        it
+        for record in records
+        for it in map(row, *kind.decode_columns(decode_batch(record), shared), strict=False)
+    ]
 
 
 @settings(max_examples=200, deadline=None)

@@ -1,7 +1,6 @@
 """Nodes, services and checks: what is stored, and whose index moves."""
 
 from dataclasses import replace
-from typing import TypeVar
 
 import pytest
 
@@ -34,10 +33,8 @@ from registry.catalog.tables.services import (
 from registry.errors import Conflict, InvalidCommand, NotFound
 from tests.support.control_plane.catalog import MemoryCatalog, check, node, proxy, read_check, service, stamp
 
-T = TypeVar("T")
 
-
-def there(found: Read[T | None]) -> T:
+def there[T](found: Read[T | None]) -> T:
     assert found.rows is not None
     return found.rows
 

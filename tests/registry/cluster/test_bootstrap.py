@@ -26,7 +26,7 @@ class Fake:
     """A server among others, which are found by their address."""
 
     server_id: str
-    world: "dict[str, Fake]"
+    world: dict[str, Fake]
     cluster_id: str = ""
     members: list[Member] = field(default_factory=list)
     leader: str = ""

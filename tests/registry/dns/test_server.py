@@ -219,7 +219,7 @@ async def test_tcp_connections_are_limited_per_source_and_slots_are_released(
 async def answered(port: int) -> bool:
     try:
         return texts(await tcp(port, "web.service.consul")) == ["10.0.0.1"]
-    except (EOFError, OSError):
+    except EOFError, OSError:
         return False
 
 

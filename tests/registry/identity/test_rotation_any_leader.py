@@ -63,7 +63,7 @@ class LeavesAndBundles:
     world: MemoryCatalog = field(default_factory=MemoryCatalog.set_up)
     leaves: list[tuple[list[bytes], datetime]] = field(default_factory=list)
     bundles: list[list[bytes]] = field(default_factory=list)
-    serials: "itertools.count[int]" = field(default_factory=lambda: itertools.count(1))
+    serials: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
 
     def now(self) -> datetime:
         return datetime.fromtimestamp(self.clock.now, UTC)

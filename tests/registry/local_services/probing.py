@@ -49,10 +49,10 @@ async def http_server(handle: Callable[[web.BaseRequest], web.StreamResponse]) -
 
 
 @asynccontextmanager
-async def prober() -> AsyncIterator[Callable[..., "asyncio.Future[CheckResult]"]]:
+async def prober() -> AsyncIterator[Callable[..., asyncio.Future[CheckResult]]]:
     subject = Prober()
 
-    def probe(kind: str, **definition: object) -> "asyncio.Future[CheckResult]":
+    def probe(kind: str, **definition: object) -> asyncio.Future[CheckResult]:
         given = CheckDefinition(timeout_ms=5000, **definition)  # type: ignore[arg-type]
         return asyncio.ensure_future(subject.probe(Check("n", "c", "c", type=kind, definition=given)))
 

@@ -70,7 +70,7 @@ class ClusterCatalog:
         row = service(name, kind=MESH_GATEWAY, tagged_addresses={"wan": TaggedAddress(wan, 8444)})
         self.world.register(row, check(f"{name}-alive", name, status))
 
-    def lose(self, other: "ClusterCatalog") -> None:
+    def lose(self, other: ClusterCatalog) -> None:
         """The peering stream is cut."""
         self.write(PEER_HEALTH, PeerHealth(other.name))
 
@@ -87,7 +87,7 @@ class ClusterCatalog:
         except StopIteration as done:
             self.world.state = done.value
 
-    def sync(self, other: "ClusterCatalog", round_trip_ms: int = 0) -> None:
+    def sync(self, other: ClusterCatalog, round_trip_ms: int = 0) -> None:
         state = other.world.state
         self.write(PEERINGS, replace(other.peering, round_trip_ms=round_trip_ms))
         self.write(PEER_TRUST, PeerTrust(other.name, ExportedTrust(roots_der=[ROOT]).SerializeToString()))

@@ -85,7 +85,7 @@ def _lost_after_crashes(seed: int, make: Make) -> bool:
         disk = disk.crash(draw)
         try:
             _, found = make(disk)
-        except (LogCorrupt, KeyError):
+        except LogCorrupt, KeyError:
             return True
         held = {entry.index: entry for entry in found.entries}
         if any(entry.index > found.after.index and held.get(entry.index) != entry for entry in acknowledged):

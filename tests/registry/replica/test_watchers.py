@@ -15,7 +15,7 @@ DEADLINE_S = 30.0
 WEB, ROOTS = watch_service("web"), WATCH_ROOTS
 
 
-def _park(watchers: Watchers, count: int, timeout_s: float = DEADLINE_S) -> "list[asyncio.Future[bool]]":
+def _park(watchers: Watchers, count: int, timeout_s: float = DEADLINE_S) -> list[asyncio.Future[bool]]:
     return [asyncio.ensure_future(watchers.wait((WEB, ROOTS), timeout_s)) for _ in range(count)]
 
 

@@ -36,7 +36,7 @@ class Signer:
         self.telemetry = Telemetry()
         self.identity = Identity(self.session.sign, SystemClock(), rng or random.Random(1), self.telemetry)
 
-    async def __aenter__(self) -> "Signer":
+    async def __aenter__(self) -> Signer:
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -102,7 +102,7 @@ async def _check_changes(dev: Dev, taken: list[Snapshot]) -> None:
     assert (instance.service_id, instance.address.port) == ("orders", 21901)
 
 
-async def _check_withdrawal(dev: Dev, following: "asyncio.Future[None]") -> None:
+async def _check_withdrawal(dev: Dev, following: asyncio.Future[None]) -> None:
     await asyncio.to_thread(dev.ok, "PUT", "/v1/agent/service/deregister/web-1")
     with pytest.raises(CredentialRejected):
         await asyncio.wait_for(following, HANG_S)

@@ -36,7 +36,7 @@ class Logged:
     def counted(self, result: str) -> int:
         return self.telemetry.count(ACCESS_LOG_LINES, result).value
 
-    async def start(self) -> "Logged":
+    async def start(self) -> Logged:
         await self.log.set_path(str(self.path))
         return self
 

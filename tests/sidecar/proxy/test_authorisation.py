@@ -138,7 +138,7 @@ async def _refused(port: int, context: ssl.SSLContext) -> bool:
     """No SETTINGS comes: the connection ends before a byte of ours is answered."""
     try:
         wire = await dial(port, ssl=context)
-    except (OSError, ssl.SSLError):
+    except OSError, ssl.SSLError:
         return True
     wire.headers(1)
     await until(lambda: wire.closed, "the connection is cut")

@@ -16,7 +16,7 @@ REFUSED_STREAM = 7
 class FailoverInstances:
     """Three instances at home, which fail over to one in west."""
 
-    async def start(self, border: Border, answer=None, retry=None, **settings) -> "FailoverInstances":
+    async def start(self, border: Border, answer=None, retry=None, **settings) -> FailoverInstances:
         self.border = border
         self.ours = await border.instances(border.east, 3, answer)
         (self.theirs,) = await border.instances(border.west, 1)

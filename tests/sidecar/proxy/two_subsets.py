@@ -21,7 +21,7 @@ class Versions:
         self.v2 = Peer(mesh, serves("v2"))
         self.wires: list[Wire] = []
 
-    async def start(self) -> "Versions":
+    async def start(self) -> Versions:
         await self.v1.start()
         await self.v2.start()
         return self

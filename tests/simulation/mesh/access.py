@@ -45,7 +45,7 @@ def unconfirmed_by(command: Process) -> list[str] | None:
 
 
 class Access:
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self.removals: dict[Edge | Instance, Removal] = {}
         self.outcasts: list[Instance] = []  # compromised, replaced or given up, so they need enforce nothing
@@ -61,11 +61,11 @@ class Access:
     def before_putting_back(self, instance: Instance) -> None:
         self._out_of_use.pop(instance, None)
 
-    def judge(self, call: Call, edge: "Edge", *, is_caller_sound: bool) -> None:
+    def judge(self, call: Call, edge: Edge, *, is_caller_sound: bool) -> None:
         if call.reached and (breach := self._breach(call, edge, is_caller_sound)):
             self._world.check(False, "access", f"{breach}: {call}")
 
-    def _breach(self, call: Call, edge: "Edge", is_caller_sound: bool) -> str:
+    def _breach(self, call: Call, edge: Edge, is_caller_sound: bool) -> str:
         caller, reached, contact = call.caller, call.reached, self._world.contact
         if reached.service != call.service.partition("@")[0]:
             return "a call reached another service"
@@ -84,7 +84,7 @@ class Access:
             breach = "a call reached an instance that is out of use"
         return breach if breach and is_caller_sound and contact.is_steady(caller.host) else ""
 
-    def _must_refuse(self, enforcer: Instance, subject: "Edge | Instance", call: Call) -> bool:
+    def _must_refuse(self, enforcer: Instance, subject: Edge | Instance, call: Call) -> bool:
         at, unconfirmed = self.removals.get(subject, (math.inf, None))
         has_confirmed = unconfirmed is not None and enforcer.id not in unconfirmed
         return at < call.began and has_confirmed and enforcer not in self.outcasts

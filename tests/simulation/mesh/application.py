@@ -45,7 +45,7 @@ NO_FLAW = Flaw()
 class Instance:
     """Its application behaves as these fields say, which the operations change."""
 
-    cluster: "Cluster" = field(repr=False)
+    cluster: Cluster = field(repr=False)
     service: str
     id: str
     port: int

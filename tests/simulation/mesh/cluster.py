@@ -28,7 +28,7 @@ class Answer(NamedTuple):
 
 
 class Cluster:
-    def __init__(self, world: "World", name: str) -> None:
+    def __init__(self, world: World, name: str) -> None:
         self.world = world
         self.name = name
         self.servers: list[Unit] = []
@@ -76,7 +76,7 @@ class Cluster:
             )
             response = connection.getresponse()
             text = response.read()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return Answer(0)
         finally:
             connection.close()

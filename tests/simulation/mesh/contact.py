@@ -16,7 +16,7 @@ RECONNECT_S = 25.0  # for an election, and the manual's 15 s
 
 
 class Contact:
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._troubled_at: dict[Host, float] = {}
         self._cut_off_at: dict[Host, float] = {}
@@ -43,7 +43,7 @@ class Contact:
         for cluster in self._world.clusters:
             self._look_at(cluster)
 
-    def _look_at(self, cluster: "Cluster") -> None:
+    def _look_at(self, cluster: Cluster) -> None:
         servers = [unit.host for unit in cluster.servers]
         for host in (unit.host for unit in cluster.nodes):
             others = [it for it in servers if it is not host]

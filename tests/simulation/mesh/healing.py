@@ -23,7 +23,7 @@ LOOK_S = 2.0
 STEADY_S = 4.0  # all calls of this long must have had the right result
 
 
-def heal(world: "World") -> None:
+def heal(world: World) -> None:
     world.mend_faults()
     began = KERNEL.now
     pause_s, green_since = LOOK_S, None
@@ -50,7 +50,7 @@ def heal(world: "World") -> None:
     world.on_healed()
 
 
-def _problems(world: "World", cluster: Cluster, since: float) -> Iterator[str]:
+def _problems(world: World, cluster: Cluster, since: float) -> Iterator[str]:
     yield from (f"{unit} does not run" for unit in cluster.nodes if not unit.is_running)
     yield from _call_problems(world, cluster, since)
     yield from _catalog_problems(cluster)
@@ -66,7 +66,7 @@ def _problems(world: "World", cluster: Cluster, since: float) -> Iterator[str]:
         yield from check(cluster)
 
 
-def _call_problems(world: "World", cluster: Cluster, since: float) -> Iterator[str]:
+def _call_problems(world: World, cluster: Cluster, since: float) -> Iterator[str]:
     for caller in cluster.instances:
         for service in caller.upstreams:
             call = world.promises.last_calls.get((caller, service))
@@ -89,7 +89,7 @@ def _catalog_problems(cluster: Cluster) -> Iterator[str]:
         yield f"the servers are {members}, not {expected}"
 
 
-def _complaint(world: "World") -> str:
+def _complaint(world: World) -> str:
     for cluster in world.clusters:
         doctor = cluster.run(KERNEL.draw, "weft doctor --format json", is_told=False)
         if doctor.exit_code:

@@ -20,7 +20,7 @@ TOKEN_FILE = "/root/management.token"
 class Unit:
     """It starts at each boot and after each failure, until it is stopped."""
 
-    host: "Host"
+    host: Host
     name: str
     command: str
     process: Process | None = None
@@ -28,7 +28,7 @@ class Unit:
     is_enabled: bool = False
     may_fail: bool = False  # the manual says that it exits now, as a removed server does
     files_limit: tuple[int, int] = FILES_LIMIT
-    on_failure: Callable[["Unit"], None] = field(default=lambda unit: None, repr=False)
+    on_failure: Callable[[Unit], None] = field(default=lambda unit: None, repr=False)
 
     def __str__(self) -> str:
         return f"{self.name} on {self.host}"

@@ -6,13 +6,11 @@ A procedure is a generator, which yields what it waits for. Other steps may come
 import random
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import TypeVar
 
 from ..system.kernel import Process
 from .cluster import NotPossible
 from .world import World
 
-T = TypeVar("T")
 Procedure = Iterator[str]
 PATIENCE_S = (0, 5, 60, 60)  # the operator then turns to other steps
 FINISH_S = 240.0  # longer than any fault and the healing after it
@@ -42,7 +40,7 @@ def carry_out(world: World, procedure: Procedure) -> None:
     finish(world)
 
 
-def until(attempt: Callable[[], T], what: str) -> Procedure:
+def until[T](attempt: Callable[[], T], what: str) -> Procedure:
     """Returns the first result that is true."""
     while True:
         with suppress(NotPossible):  # all machines are off

@@ -22,7 +22,7 @@ Edge = tuple["Cluster", str, str]  # the caller's cluster, its service, and the 
 
 
 class Promises:
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self.is_allowed: dict[Edge, bool | None] = {}  # as acknowledged; None after a write without an answer
         self.last_calls: dict[tuple[Instance, str], Call] = {}

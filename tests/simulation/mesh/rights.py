@@ -37,7 +37,7 @@ class Token:
 
 
 class Rights:
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._world = cluster.world
         self.tokens: dict[Instance, Token] = {}  # with which the running supervisor has registered

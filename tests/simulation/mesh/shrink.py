@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 RUNS_MAX = 40
 
 
-def shrink(failure: "Result", run: Callable[[list[Step]], "Result"]) -> "Result":
+def shrink(failure: Result, run: Callable[[list[Step]], Result]) -> Result:
     """Tries without the first half, then without ever smaller parts."""
     runs, size = 0, len(failure.taken) // 2
     while size and runs < RUNS_MAX:

@@ -17,7 +17,7 @@ PAUSE_S = 2.0
 
 
 class Counter:
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._world = cluster.world
         self.acknowledged = 0

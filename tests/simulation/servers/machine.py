@@ -62,7 +62,7 @@ class Image:
     ids: ServerFile | None = None
     has_diverged: bool = False
 
-    def copy(self, draw: random.Random) -> "Image":
+    def copy(self, draw: random.Random) -> Image:
         """A snapshot of the disk, or the disk after a power cut."""
         return replace(self, files=self.files.crash(draw))
 
@@ -70,7 +70,7 @@ class Image:
 class Machine(kernel.Machine):
     """`expect` is the server's --bootstrap-expect. Its --retry-join names the machines in service."""
 
-    def __init__(self, site: "Site", name: str, ip: str, expect: int = 0) -> None:
+    def __init__(self, site: Site, name: str, ip: str, expect: int = 0) -> None:
         super().__init__(name, ip, disk="")
         self.site = site
         self.expect = expect
@@ -235,7 +235,7 @@ class _Store(ServerStore):
     durable = True
 
     @classmethod
-    def open(cls, path: Path) -> "_Store":
+    def open(cls, path: Path) -> _Store:
         image = KERNEL.process.machine.image
         image.ids = image.ids or ServerFile(new_server_id(KERNEL.draw.randbytes))
         return cls(Wal(image.files), image.ids, None)

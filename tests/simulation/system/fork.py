@@ -6,12 +6,9 @@ import pickle
 import resource
 import traceback
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def run_in_fork(work: Callable[[], T], cpu_max_s: int) -> T | None:
+def run_in_fork[T](work: Callable[[], T], cpu_max_s: int) -> T | None:
     """Returns the result of `work`, or None if the process crashed or ran out of time."""
     reading, writing = os.pipe()
     if not (child := os.fork()):

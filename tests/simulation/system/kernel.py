@@ -49,7 +49,7 @@ class Kernel:
         if self._events[0][0] < self.now - OVERDUE_S:
             wait(0)
 
-    def run_until_exit(self, process: "Process") -> None:
+    def run_until_exit(self, process: Process) -> None:
         while process.exit_code is None:
             due, _, do, arguments = heapq.heappop(self._events)
             if due > self.now:
@@ -241,9 +241,9 @@ def wait(timeout_s: float | None = None) -> None:
     """Lets other threads run until something wakes this one. Check the awaited condition again afterwards."""
     if timeout_s is not None:
         KERNEL.thread.wake(timeout_s)
-    if sys.version_info < (3, 14) or not (loop := asyncio._get_running_loop()):
+    if not (loop := asyncio._get_running_loop()):
         KERNEL.hub.switch()
-    else:  # this Python also keeps the current task for each real thread
+    else:  # Python also keeps the current task for each real thread
         task = asyncio.tasks._swap_current_task(loop, None)
         KERNEL.hub.switch()
         asyncio.tasks._swap_current_task(loop, task)

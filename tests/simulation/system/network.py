@@ -110,7 +110,7 @@ class Endpoint(Pollable):
         self._key = key
         self.address = address
 
-    def _clashes(self, other: "Endpoint", address: Any) -> bool:
+    def _clashes(self, other: Endpoint, address: Any) -> bool:
         if self.family == socket.AF_UNIX:
             return True
         if address[0] != other.address[0] and address[0] not in ANY and other.address[0] not in ANY:
@@ -156,7 +156,7 @@ class Endpoint(Pollable):
             listener.notify()
             self.notify()
 
-    def pair(self, other: "Endpoint") -> None:
+    def pair(self, other: Endpoint) -> None:
         self.peer, other.peer = other, self
         if self.boot is not other.boot:
             NETWORK.remote.update({self: None, other: None})

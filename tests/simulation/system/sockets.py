@@ -51,7 +51,7 @@ def count_descriptors(process: Process) -> int:
     return sum(number in _open for number in _owned.get(process, ()))
 
 
-def is_unread(connection: "Socket") -> bool:
+def is_unread(connection: Socket) -> bool:
     """Whether bytes still wait at the other end of the connection."""
     peer = connection._end.peer
     return peer is not None and bool(peer.received)
@@ -102,7 +102,7 @@ class Socket(socket.socket):
     def _real_close(self) -> None:
         close_descriptor(self.detach())
 
-    def dup(self) -> "Socket":
+    def dup(self) -> Socket:
         twin = Socket(fileno=open_descriptor(self._usable()))
         twin.settimeout(self._timeout_s)
         return twin
@@ -165,7 +165,7 @@ class Socket(socket.socket):
             end.backlog = deque()
             end.pid = KERNEL.process.pid
 
-    def accept(self) -> tuple["Socket", Any]:
+    def accept(self) -> tuple[Socket, Any]:
         end = self._usable()
         if end.backlog is None:
             raise error(errno.EINVAL)

@@ -62,7 +62,7 @@ class TlsSocket(Socket):
     def recv(self, size: int, _flags: int = 0) -> bytes:
         try:
             return self._exchange(lambda: self._session.read(size))
-        except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
+        except ssl.SSLEOFError, ssl.SSLZeroReturnError:
             return b""
 
     def _exchange(self, step: Callable[[], Any]) -> Any:

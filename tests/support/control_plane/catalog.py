@@ -101,7 +101,7 @@ class MemoryCatalog:
     log: list[Command] = field(default_factory=list)
 
     @classmethod
-    def set_up(cls) -> "MemoryCatalog":
+    def set_up(cls) -> MemoryCatalog:
         """With the cluster's name and the node n1."""
         world = cls()
         world.do(init_cluster(stamp(), CLUSTER))

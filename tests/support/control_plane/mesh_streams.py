@@ -51,7 +51,7 @@ class Sidecar:
         self.resources: dict[str, pb.Resource] = {}
         self.deltas = 0
 
-    async def hello(self, **versions: str) -> "Sidecar":
+    async def hello(self, **versions: str) -> Sidecar:
         with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):  # a refusal may come first
             await self.call.write(proxy_hello(versions=versions))
         return self

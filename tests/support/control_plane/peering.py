@@ -95,7 +95,7 @@ class Cable:
         self._writers: list[asyncio.StreamWriter] = []
         self._tasks = Tasks()
 
-    async def __aenter__(self) -> "Cable":
+    async def __aenter__(self) -> Cable:
         self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
         self.address = f"127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
         return self

@@ -23,7 +23,7 @@ UNRECOGNIZED_NAME = bytes((21, 3, 3, 0, 2, 2, 112))
 class PeeredEngines(EngineMesh):
     """A mesh that trusts `other`."""
 
-    other: "PeeredEngines"
+    other: PeeredEngines
 
     def __init__(self, name: str) -> None:
         super().__init__(f"{name}.weft")
@@ -55,7 +55,7 @@ class Relay:
         self.writers: set[asyncio.StreamWriter] = set()
         self._tasks = Tasks()
 
-    async def start(self) -> "Relay":
+    async def start(self) -> Relay:
         self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
         self.address = Address("127.0.0.1", self._server.sockets[0].getsockname()[1])
         return self

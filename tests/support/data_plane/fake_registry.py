@@ -67,12 +67,12 @@ class FakeRegistry(mesh_pb2_grpc.MeshServicer):
         for outbox in self._outboxes:
             outbox.put_nowait(mesh_pb2.Delta(index=self.index, upserts=resources, removed=removed))
 
-    def announce(self, *servers: "FakeRegistry") -> None:
+    def announce(self, *servers: FakeRegistry) -> None:
         """Tells the subscribers that the cluster consists of `servers`."""
         for outbox in self._outboxes:
             outbox.put_nowait(mesh_pb2.Delta(servers=[server.address for server in servers]))
 
-    def another_server(self) -> "FakeRegistry":
+    def another_server(self) -> FakeRegistry:
         """A server of the same cluster, not started."""
         other = FakeRegistry(self.leaf_ttl)
         other.domain = self.domain

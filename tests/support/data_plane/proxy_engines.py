@@ -73,10 +73,10 @@ class Destination(NamedTuple):
     upstream: Upstream
     target: Target
 
-    def at(self, listen: Address) -> "Destination":
+    def at(self, listen: Address) -> Destination:
         return self._replace(upstream=dataclasses.replace(self.upstream, listen=listen))
 
-    def named(self, name: str) -> "Destination":
+    def named(self, name: str) -> Destination:
         return self._replace(upstream=dataclasses.replace(self.upstream, name=name))
 
 
@@ -272,7 +272,7 @@ class Plain:
         self._callers: list[Wire] = []
 
     @classmethod
-    async def start(cls, mesh: EngineMesh, app: App) -> "Plain":
+    async def start(cls, mesh: EngineMesh, app: App) -> Plain:
         engine = await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", app.port)))
         manager = OutboundManager(engine.outbox, engine.app, Telemetry(), "test")
         server = await asyncio.get_running_loop().create_server(manager.accept, "127.0.0.1", 0)

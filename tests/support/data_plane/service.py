@@ -21,7 +21,7 @@ class Service:
         self.app = app
         self._wires: list[Wire] = []
 
-    async def start(self) -> "Service":
+    async def start(self) -> Service:
         await self.app.start()
         address = Address("127.0.0.1", self.app.port)
         self.engine: Engine = await self.mesh.engine(self.mesh.snapshot("orders", app=address))

@@ -41,14 +41,14 @@ class SimDisk:
     def read_at(self, name: str, offset: int, size: int) -> bytes:
         return bytes(self.files[name].data[offset : offset + size])
 
-    def create(self, name: str, *, log: bool = False) -> "SimFile":
+    def create(self, name: str, *, log: bool = False) -> SimFile:
         if name in self.files:
             raise OSError(errno.EEXIST, "exists")
         self.calls.append(f"create {name}")
         self.files[name] = _Content()
         return SimFile(self, self.files[name])
 
-    def open(self, name: str) -> "SimFile":
+    def open(self, name: str) -> SimFile:
         return SimFile(self, self.files[name])
 
     def rename(self, old: str, new: str) -> None:
@@ -77,7 +77,7 @@ class SimDisk:
     def unsynced_bytes(self) -> int:
         return sum(len(content.data) - len(content.synced) for content in self.files.values())
 
-    def crash(self, draw: random.Random) -> "SimDisk":
+    def crash(self, draw: random.Random) -> SimDisk:
         """The disk as the next start finds it."""
         after = SimDisk(self.capacity_bytes)
         after.reserves = self.reserves

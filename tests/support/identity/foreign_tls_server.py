@@ -39,7 +39,7 @@ class Stranger:
         writer.close()
 
     @asynccontextmanager
-    async def running(self) -> AsyncIterator["Stranger"]:
+    async def running(self) -> AsyncIterator[Stranger]:
         server = await asyncio.start_server(self.listen, "127.0.0.1", 0, ssl=self.tls)
         async with server:
             self.address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"

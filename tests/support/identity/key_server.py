@@ -38,7 +38,7 @@ class KeyServer:
         """For SSL_CERT_FILE."""
         return str(self._pem)
 
-    async def start(self, port: int = 0, *, plaintext: bool = False) -> "KeyServer":
+    async def start(self, port: int = 0, *, plaintext: bool = False) -> KeyServer:
         if not self._pem.exists():
             self._pem.write_bytes(_certificate())
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -71,7 +71,7 @@ class KeyServer:
                 writer.write(self.says)
             if not self.closes:
                 await reader.read()
-        except (ConnectionError, asyncio.IncompleteReadError, ssl.SSLError):
+        except ConnectionError, asyncio.IncompleteReadError, ssl.SSLError:
             pass
         finally:
             self._writers = [it for it in self._writers if it is not writer]

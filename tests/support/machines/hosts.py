@@ -5,7 +5,6 @@ own and outlives its power. Needs root; nothing outside is touched.
 """
 
 import contextlib
-import ctypes
 import itertools
 import os
 import socket
@@ -30,7 +29,6 @@ PREFIX = "10.0.0"  # the addresses of the docs
 TIMEOUT_S = 60.0
 DISK = "8g"  # of a booted host; it lies in memory, and takes only what is written
 WALL_CLOCK = "/usr/local/lib/wall_clock.so"
-_CLONE_FS = 0x200  # linux/sched.h; os.unshare and os.setns need Python 3.12
 _PATH = f"{Path(sys.executable).parent}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _BOOT = """
 set -e
@@ -50,7 +48,7 @@ exec chroot "$1/root" sh -c 'sleep infinity & wait'
 class Host:
     """One machine. It has power from the start."""
 
-    def __init__(self, lan: "Lan", number: int, name: str, folder: Path) -> None:
+    def __init__(self, lan: Lan, number: int, name: str, folder: Path) -> None:
         self._lan = lan
         self._port = f"port{number}"
         self._folder = folder
@@ -123,7 +121,7 @@ class Host:
         """Put before a command, this runs it in the machine's network, with our files."""
         return ["nsenter", "--target", str(self._pid), "--net"]
 
-    def attach(self, other: "Lan", address: str) -> None:
+    def attach(self, other: Lan, address: str) -> None:
         """Gives the machine an eth1 in another network, until it loses its power."""
         other.plug("uplink", self._pid, "eth1")
         self.run(f"ip addr add {address}/24 dev eth1 && ip link set eth1 up")
@@ -140,7 +138,7 @@ class Host:
         """What started commands printed."""
         return self._output.read_text() if self._output.exists() else ""
 
-    def cut(self, *with_it: "Host") -> None:
+    def cut(self, *with_it: Host) -> None:
         """No packet passes between it and all others, but those that are cut off with it. Heal each."""
         island = ["master", "island"] if with_it else ["nomaster"]
         for host in (self, *with_it):
@@ -196,12 +194,12 @@ class BootedHost(Host):
 
     def __init__(
         self,
-        lan: "Lan",
+        lan: Lan,
         number: int,
         name: str,
         folder: Path,
         tree: Path,
-        original: "BootedHost | None" = None,
+        original: BootedHost | None = None,
     ) -> None:
         self._tree = tree
         self._disk = folder / "disk"  # mounted only in the namespace of the Lan
@@ -260,7 +258,7 @@ class BootedHost(Host):
         self._tree, self._original = tree or self._tree, None
         self._make_disk()
 
-    def clone(self, name: str) -> "BootedHost":
+    def clone(self, name: str) -> BootedHost:
         """A running copy at another address. It has this one's host name: only the test calls it `name`."""
         return self._lan.host(name, self._tree, self)
 
@@ -361,10 +359,9 @@ def _within(pid: int, kind: str, function: Callable[[], Any]) -> Any:
     """Calls it in a namespace of that process."""
 
     def inside() -> Any:
-        libc = ctypes.CDLL(None, use_errno=True)
         with Path(f"/proc/{pid}/ns/{kind}").open("rb") as namespace:
-            if libc.unshare(_CLONE_FS) or libc.setns(namespace.fileno(), 0):
-                raise OSError(ctypes.get_errno(), f"cannot enter {namespace.name}")
+            os.unshare(os.CLONE_FS)
+            os.setns(namespace)
         return function()
 
     with ThreadPoolExecutor(1) as thread:  # only this thread changes its namespace

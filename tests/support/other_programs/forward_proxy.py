@@ -15,7 +15,7 @@ class ForwardProxy:
         self.asked: list[str] = []  # heads of requests
         self._writers: list[asyncio.StreamWriter] = []
 
-    async def start(self, tls: ssl.SSLContext | None = None) -> "ForwardProxy":
+    async def start(self, tls: ssl.SSLContext | None = None) -> ForwardProxy:
         self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0, ssl=tls)
         self.port = self._server.sockets[0].getsockname()[1]
         self.address = f"127.0.0.1:{self.port}"
@@ -52,5 +52,5 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 
 
 def _close(writer: asyncio.StreamWriter) -> None:
-    if not writer.is_closing():  # on Python 3.11, a TLS transport that was closed twice cannot abort
+    if not writer.is_closing():  # a TLS transport that was closed twice cannot abort
         writer.close()

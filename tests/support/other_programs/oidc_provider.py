@@ -70,7 +70,7 @@ class Provider:
         }
 
     @contextmanager
-    def running(self, folder: Path, prefix: Sequence[str] = ()) -> Iterator["Provider"]:
+    def running(self, folder: Path, prefix: Sequence[str] = ()) -> Iterator[Provider]:
         """`prefix` goes before the command, for example to enter a network namespace."""
         (settings := folder / "oidc-provider.json").write_text(self.settings())
         with Child(

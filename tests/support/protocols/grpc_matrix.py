@@ -43,7 +43,7 @@ TWICE = (
 
 
 @contextlib.asynccontextmanager
-async def connect(target: str, *options: tuple[str, Any]) -> AsyncIterator["Client"]:
+async def connect(target: str, *options: tuple[str, Any]) -> AsyncIterator[Client]:
     """A channel of its own to `target`."""
     alone = ("grpc.use_local_subchannel_pool", 1)
     async with grpc.aio.insecure_channel(target, options=[alone, *UNLIMITED, *options]) as channel:

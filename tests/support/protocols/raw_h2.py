@@ -110,7 +110,7 @@ class RawClient:
     async def _receive(self) -> None:
         try:
             data = await asyncio.wait_for(self._reader.read(65536), TIMEOUT_S)
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             data = b""
         if not data:
             self.closed = True

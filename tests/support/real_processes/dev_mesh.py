@@ -68,7 +68,7 @@ class Member:
     def is_ready(self) -> bool:
         try:
             self.admin("/ready")
-        except (urllib.error.URLError, OSError):
+        except urllib.error.URLError, OSError:
             return False
         return True
 

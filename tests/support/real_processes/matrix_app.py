@@ -170,7 +170,7 @@ class Matrix(grpc.GenericRpcHandler):  # type: ignore[type-arg]  # generic in it
                 await self._gates[wish.id].passing(wish.gate)
             yield wish, record
             record.state = "done"
-        except (asyncio.CancelledError, GeneratorExit):
+        except asyncio.CancelledError, GeneratorExit:
             record.state = "cancelled"
             raise
 

@@ -36,7 +36,6 @@ def released_source(folder: Path, commit: str = PREVIOUS_RELEASE, paths: Sequenc
     source = folder / f"released-{commit[:7]}"
     source.mkdir(exist_ok=True)
     # A process of this release may run already. Its import would fail while tar replaces the file.
-    # Debian's Python 3.11.2 lacks tarfile's `filter`, and Python 3.12 warns without it.
     subprocess.run(["tar", "-x", "--skip-old-files", "-C", source], input=done.stdout, check=True)
     return source
 

@@ -173,7 +173,7 @@ def kept(before: Any, now: Any) -> bool:
     if isinstance(before, dict) and isinstance(now, dict):
         return all(name in now and kept(value, now[name]) for name, value in before.items())
     if isinstance(before, list) and isinstance(now, list):
-        return len(before) == len(now) and all(map(kept, before, now))
+        return len(before) == len(now) and all(map(kept, before, now, strict=False))
     return bool(before == now)
 
 

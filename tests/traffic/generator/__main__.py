@@ -13,7 +13,6 @@ import traceback
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import structlog
 
@@ -37,8 +36,6 @@ PROPERTIES = {
     "forgetting": (properties.measure_forgetting, properties.judge_forgetting),
 }
 
-Result = TypeVar("Result")
-
 
 def log_line(_logger: object, level: str, event: dict) -> str:
     at_s, text = time.monotonic() - event.pop("began"), event.pop("event")
@@ -59,7 +56,7 @@ def prepare_worker() -> None:
     gc.set_threshold(20_000)
 
 
-def try_seed(play_seed: Callable[[int], Result], seed: int) -> tuple[Result | None, float]:
+def try_seed[Result](play_seed: Callable[[int], Result], seed: int) -> tuple[Result | None, float]:
     """Returns the result and its CPU time in seconds. If the seed raises, prints that, and returns None."""
     began = time.process_time()
     try:
@@ -70,7 +67,7 @@ def try_seed(play_seed: Callable[[int], Result], seed: int) -> tuple[Result | No
     return result, time.process_time() - began
 
 
-def play_seeds(
+def play_seeds[Result](
     seeds: Sequence[int], play_seed: Callable[[int], Result], jobs: int | None
 ) -> Iterator[Result | None]:
     """Yields each seed's result in order, or None if it raises."""

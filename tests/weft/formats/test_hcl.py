@@ -109,7 +109,6 @@ def test_syntax_error_reports_position(text: str, says: str) -> None:
 @pytest.mark.parametrize("text", ['a = "${"', 'a = "$${"', 'a = "${{{"'])
 @pytest.mark.parametrize("as_stored", [False, True])
 def test_unclosed_interpolation_is_rejected(text: str, as_stored: bool) -> None:
-    """Python before 3.11.5 loses its place in a possessive group whose last round fails."""
     with pytest.raises(InvalidText):
         loads(text, "rules", as_stored=as_stored)
 

@@ -106,7 +106,7 @@ def test_only_a_marked_body_may_be_empty() -> None:
 
 
 class Step(TypedDict, total=False):
-    Next: "Step"
+    Next: Step
     Every: Annotated[Duration, MAY_BE_TINY]
     Lasts: Duration | int
 

@@ -23,7 +23,7 @@ def listening(host, **how):
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         return socket.create_server((host, free_port()), family=family, **how)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pytest.skip(f"this machine has no {host}")
 
 

@@ -76,7 +76,7 @@ class Service:
     is_outside: bool = False  # it is reached through an egress gateway
     has_retry_limit: bool = False
     protocol: str = ""
-    others: list["Service"] = field(default_factory=list)  # the same service at each of its further ports
+    others: list[Service] = field(default_factory=list)  # the same service at each of its further ports
 
     @property
     def weft_port(self) -> str:

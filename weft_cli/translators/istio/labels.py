@@ -2,12 +2,9 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class LabelIndex(Generic[T]):
+class LabelIndex[T]:
     def __init__(self, labelled: Iterable[tuple[T, Mapping[str, str]]]) -> None:
         self._all: list[T] = []
         self._by_label: dict[tuple[str, str], list[T]] = defaultdict(list)

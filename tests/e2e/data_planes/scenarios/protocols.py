@@ -39,7 +39,7 @@ def reaches_application(link):
         with socket.create_connection(("127.0.0.1", link.port("site")), CALL_S) as conn:
             conn.sendall(b"\x00\x01 not a request\r\n\r\n")
             return b"aiohttp" in conn.recv(4096)
-    except (ConnectionResetError, BrokenPipeError):
+    except ConnectionResetError, BrokenPipeError:
         return False
 
 

@@ -180,7 +180,7 @@ async def test_snapshot_download_with_valid_token_is_complete(it: Guarded) -> No
 
 async def _parked(
     it: Guarded, monkeypatch: pytest.MonkeyPatch, path: str, token: dict[str, Any]
-) -> "asyncio.Task[tuple[int, str]]":
+) -> asyncio.Task[tuple[int, str]]:
     """The same question again, once it waits for what is new."""
     status, headers, _ = await it.client.call("GET", path, X_Consul_Token=token["SecretID"])
     assert status == 200

@@ -78,7 +78,7 @@ async def test_acknowledged_writes_survive_sigkill_of_etcd(tmp_path: Path, opene
                 try:
                     await log.propose(_write(f"w{writer}-{number}"))
                     answered.add(f"w{writer}-{number}")
-                except (NotReady, OutcomeUnknown):
+                except NotReady, OutcomeUnknown:
                     unknown += 1
                     await asyncio.sleep(0.05)
 

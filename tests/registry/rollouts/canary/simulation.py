@@ -99,7 +99,7 @@ def blocks(median_s: float, power: int) -> list[int]:
     chance = Random(f"{median_s} {power}")
     if power:
         halves = blocks(median_s, power - 1)
-        return [*map(add, chance.sample(halves, BLOCKS), chance.sample(halves, BLOCKS))]
+        return [*map(add, chance.sample(halves, BLOCKS), chance.sample(halves, BLOCKS), strict=False)]
     normal = NormalDist(math.log(median_s), SIGMA)
     return [timed(math.exp(normal.inv_cdf((at + 0.5) / BLOCKS))) for at in range(BLOCKS)]
 

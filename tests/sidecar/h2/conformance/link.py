@@ -33,7 +33,7 @@ class Link:
         self._listener: Plain | None = None
 
     @classmethod
-    async def start(cls, kind: Kind, mesh: EngineMesh) -> "Link":
+    async def start(cls, kind: Kind, mesh: EngineMesh) -> Link:
         if kind == "outbound":
             app = await App(ssl=mesh.tls("orders").server).start()
             upstream = mesh.upstream("orders", [app.port], ejection=NEVER)

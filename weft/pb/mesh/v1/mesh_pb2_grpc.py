@@ -6,7 +6,7 @@ import warnings
 from weft.pb.mesh.v1 import mesh_pb2 as weft_dot_mesh_dot_v1_dot_mesh__pb2
 from weft.pb.mesh.v1 import observe_pb2 as weft_dot_mesh_dot_v1_dot_observe__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 

@@ -5,7 +5,7 @@ import warnings
 
 from weft.pb.peering.v1 import peering_pb2 as weft_dot_peering_dot_v1_dot_peering__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
