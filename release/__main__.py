@@ -20,12 +20,9 @@ def main() -> None:
     plain = wheels.build(DIST, is_plain=True)
     compiled = wheels.build(DIST)
     if compiled == plain:
-        sys.exit(
-            "the compiled wheel and the package need a compiler: install build-essential and python3-dev"
-        )
+        sys.exit("the compiled wheel and the package need a compiler: install build-essential")
     if deb.lack():
         sys.exit(deb.lack())
-    deb.build(compiled)
     for processor in PROCESSORS:
         if lack := standalone.lack(processor):
             print(f"skipped for {processor.debian}: {lack}", file=sys.stderr)

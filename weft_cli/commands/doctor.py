@@ -69,7 +69,7 @@ def command(context: click.Context, api: ApiClient, form: str, credential_path: 
     require_complete(findings)
 
 
-def diagnose(context: click.Context, api: ApiClient, machine: "Machine") -> list[Finding]:
+def diagnose(context: click.Context, api: ApiClient, machine: Machine) -> list[Finding]:
     """Runs the checks of the mesh and of `machine`'s processes, with the command's connection flags."""
     from ..doctor.causes import run_checks
 
@@ -180,7 +180,7 @@ def _check_hot_path() -> Finding:
     mend = (
         "unset it"
         if compiled.is_plain_forced()
-        else "install Weft again with build-essential and python3-dev"
+        else "install Weft again with build-essential and Python's headers"
     )
     return note(f"{text}; to save CPU, {mend}")
 

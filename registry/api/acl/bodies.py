@@ -3,7 +3,7 @@
 import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Annotated, NotRequired, TypedDict, TypeVar
+from typing import Annotated, NotRequired, TypedDict
 
 import orjson
 
@@ -34,7 +34,6 @@ from ...identity.login_rules import normalize_config
 from ..http.errors import BadRequest
 from ..http.tenancy import Tenancy
 
-T = TypeVar("T")
 _STAMPS = ("CreateIndex", "ModifyIndex", "CreateTime", "Legacy", "SharedWith")
 READ_ONLY = ("Hash", *_STAMPS)
 _TOKEN_READ_ONLY = (
@@ -173,7 +172,7 @@ def _to_grants(body: TokenBody | RoleBody, state: State) -> Grants:
     )
 
 
-def _unique(items: Iterable[T]) -> tuple[T, ...]:
+def _unique[T](items: Iterable[T]) -> tuple[T, ...]:
     return tuple(dict.fromkeys(items))
 
 
@@ -194,7 +193,8 @@ def _resolve_role_id(link: answers.Link, state: State) -> str:
 def _to_templated(policies: list[answers.TemplatedPolicy]) -> Iterator[TemplatedPolicy]:
     for at, policy in enumerate(policies):
         path = f"TemplatedPolicies[{at}].TemplateVariables"
-        name = read(TemplateVariables, policy.get("TemplateVariables"), path)["Name"]
+        given = {key: value for key, value in policy.get("TemplateVariables", {}).items() if value}
+        name = read(TemplateVariables, given, path)["Name"]
         yield TemplatedPolicy(policy["TemplateName"], name, tuple(policy.get("Datacenters", ())))
 
 
