@@ -95,6 +95,15 @@ def test_owner_sees_the_failing_calls_of_hidden_callers(tab, shop, enter):
     expect(tab.get_by_role("row", name="orders → (hidden upstreams)")).to_contain_text("not visible")
 
 
+@pytest.mark.long
+def test_deny_of_a_hidden_caller_leads_to_the_owners_intentions(tab, shop, enter):
+    shop.intend("web", "orders", Action="deny")
+    eventually(lambda: set(shop.count("web", "orders")) == {403}, "all calls are denied")
+    enter("service?name=orders", shop.token_with(OWNER))
+    tab.get_by_role("table", name="Callers").get_by_role("link", name="see your intentions").click()
+    expect(tab.get_by_role("row", name=re.compile("web.*orders"))).to_contain_text("deny")
+
+
 def test_misspelt_service_has_no_page_and_no_experiment(tab, enter):
     enter("service?name=Payments&tab=experiments")
     expect(tab.locator("h1")).to_have_text("Not found")
@@ -220,4 +229,4 @@ def test_stall_of_the_registry_is_drawn_as_steady_calls_or_a_gap(tab, shop, ente
         enter(f"service?name=shipping&at={steps[1]['Time']}")
         expect(tab.get_by_role("img", name="Requests").locator(".gap")).not_to_have_count(0)
         expect(tab.locator("main")).to_contain_text("may be missing, because a server stood still")
-        expect(stat(tab, "State")).not_to_have_text("idle")
+        expect(stat(tab, "State")).to_have_text("unknown")

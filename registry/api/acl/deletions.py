@@ -15,7 +15,7 @@ from .context import has_configured_token, require_acls, require_manager_after
 from .tokens import reject_if_configured
 
 ROUTES = Routes("acl", before=require_acls)
-_TOKEN = parameters.text("token", "A token's accessor ID.")
+_TOKEN = parameters.text("accessor", "A token's accessor ID.")  # `?token=` is the caller's own secret
 _POLICY = parameters.text("policy", "A policy's ID.")
 _ROLE = parameters.text("role", "A role's ID.")
 
@@ -27,7 +27,7 @@ async def read_refusal(call: Call) -> Reply:
     policy = _POLICY.of(call.query)
     role = _ROLE.of(call.query)
     if sum(map(bool, (token, policy, role))) != 1:
-        raise BadRequest("specify exactly one of token, policy and role")
+        raise BadRequest("specify exactly one of accessor, policy and role")
     try:
         reject_if_configured(call, token)
         if not has_configured_token(call):

@@ -54,7 +54,7 @@ def _check_size(reading: ReadRequest) -> None:
     IN_HANDLER,
     Explanation,
     MAY_SEE_PROXY,
-    Status(404, Annotated[Text, "The source has no sidecar."]),
+    Status(404, Annotated[Text, "The source is not registered, or has no sidecar."]),
     at_leader,
     first(_check_size),
 )

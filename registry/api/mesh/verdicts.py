@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from weft.answers import traffic as answers
 
 from ...acl.access import Access
+from ...acl.authorizer import ANY
 from ...catalog.tables.changes import REVISIONS_BY_ENTRY
 from ...catalog.tables.intentions import SERVICE_INTENTIONS
 from ...measurements.flows import Figures, Flow
@@ -13,6 +14,7 @@ from ..connect.config_permission import may_access
 from .traffic_view import TrafficView
 
 MISSING_REPORTS = "reports are missing for this time"
+_NAMELESS = "", ANY  # the ends of the default and of a wildcard intention
 
 
 def render_verdict(
@@ -51,14 +53,18 @@ def render_verdict(
 
 def _may_read_rule(view: TrafficView, rule: Cause, flow: Flow) -> bool:
     """Whether the token may see the intention or other policy that decided a call. As in `intentions/match`,
-    the right to read a service's intentions covers matching wildcard intentions. The intention of a hidden
-    caller would tell who calls."""
-    if rule.action and not view.may_read(flow.source):
+    the right to read a service's intentions covers matching wildcard intentions.
+
+    At a hidden end, only a wildcard or the default shows. A name would tell whose calls the figures count.
+    """
+    reads_service = view.may_read(rule.service)
+    if not rule.action:
+        return reads_service
+    if not view.may_read(flow.source) and rule.source not in _NAMELESS:
         return False
-    may = view.call.caller.may
-    return view.may_read(rule.service) and (
-        not rule.action or may.allows_intention(rule.service, Access.READ)
-    )
+    if not reads_service and rule.destination not in _NAMELESS:
+        return False
+    return view.call.caller.may.allows_intention(rule.service if reads_service else ANY, Access.READ)
 
 
 def _render_rule(view: TrafficView, rule: Cause) -> answers.DecidingRule:

@@ -193,8 +193,11 @@ export function figurePairs(figures) {
  * to the change that wrote it.
  * @param {Edge} edge
  */
-export function ruleLink({ Rule: rule, Source, Destination }) {
-  if (!rule) return [Source, Destination].some(isHidden) && h("span", { class: "muted" }, "not visible");
+export function ruleLink({ Rule: rule, Source, Destination, Reasons }) {
+  const hasHiddenEnd = [Source, Destination].some(isHidden);
+  if (!rule && hasHiddenEnd && Reasons.denied)
+    return link("intentions", { tab: "list" }, "not visible; see your intentions");
+  if (!rule) return hasHiddenEnd && h("span", { class: "muted" }, "not visible");
   const title =
     rule.Kind === "default"
       ? `default policy: ${rule.Action}`
@@ -209,7 +212,7 @@ export function ruleLink({ Rule: rule, Source, Destination }) {
     case "intention":
       return link("intentions", { source: rule.Source, destination: rule.Destination }, title);
     case "default":
-      return link("intentions", { source: Source, destination: Destination }, title);
+      return link("intentions", hasHiddenEnd ? {} : { source: Source, destination: Destination }, title);
     case "experiment":
       return link("service", { name: rule.Destination || Destination, tab: "experiments" }, title);
     default:

@@ -95,7 +95,8 @@ async function showOne(page, kind, mayWrite) {
 
 /** @type {(kind: Kind, id: string) => Promise<string | undefined>} */
 async function deleteRefusal(kind, id) {
-  const answer = await unless([404], get("internal/ui/acl-deletion", { [kind.noun]: id }));
+  const parameter = kind === KINDS.tokens ? "accessor" : kind.noun;
+  const answer = await unless([404], get("internal/ui/acl-deletion", { [parameter]: id }));
   return answer?.Refusal;
 }
 

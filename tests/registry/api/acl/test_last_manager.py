@@ -55,7 +55,8 @@ async def test_the_last_lasting_token_stays(operator):
 
 
 async def deletion_refusal(operator, path):
-    route = f"/v1/internal/ui/acl-deletion?{path.replace('/', '=')}"
+    query = path.replace("token/", "accessor/").replace("/", "=")
+    route = f"/v1/internal/ui/acl-deletion?{query}"
     return (await operator.api.told("GET", route, None, operator.secret))["Refusal"]
 
 

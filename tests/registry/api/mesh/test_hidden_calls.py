@@ -93,6 +93,33 @@ async def test_intention_of_a_hidden_caller_is_not_named(owner, status):
     assert pick(edge, "State", "Rule") == ("ok" if status == 200 else "denied", None)
 
 
+@pytest.mark.parametrize("is_past", [False, True])
+@pytest.mark.parametrize(
+    ("ends", "deny", "shown"),
+    [
+        (("n1", "shop"), ("*", "*"), "* => *"),
+        (("n1", "shop"), ("*", "shop"), "* => shop"),
+        (("shop", "zulu"), ("shop", "*"), "shop => *"),
+        (("shop", "zulu"), ("*", "zulu"), None),
+    ],
+)
+async def test_deny_at_a_hidden_end_shows_if_it_has_no_hidden_name(owner, ends, deny, shown, is_past):
+    path = "/v1/connect/intentions/exact?source={}&destination={}".format(*deny)
+    await owner.arrange(path, {"Action": "deny"})
+    owner.mesh.calls(*ends, {403: 5}, denied=5)
+    await owner.mesh.passes(10)
+    query = f"?at={(await owner.get('history'))['Points'][-1]['Time']}&window=30s" if is_past else ""
+    (edge,) = (await owner.get(f"graph{query}"))["Edges"]
+    assert edge["State"] == "denied"
+    assert (edge["Rule"] and edge["Rule"]["Name"]) == shown
+
+
+async def test_default_shows_at_a_hidden_end(owner):
+    owner.mesh.calls("n1", "shop", {200: 5})
+    owner.mesh.calls("shop", "zulu", {200: 5})
+    assert [edge["Rule"]["Name"] for edge in (await owner.get("graph"))["Edges"]] == ["default allow"] * 2
+
+
 @pytest.mark.parametrize(("check", "state"), [("passing", "idle"), ("critical", "down")])
 async def test_hidden_instances_are_called_hidden_and_count_for_the_state(owner, check, state):
     definition = {

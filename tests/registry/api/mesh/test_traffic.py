@@ -135,6 +135,7 @@ async def test_measurement_overflow_shortens_time_window_then_reports_dropped_ca
 async def test_intention_preview_respects_precedence_and_routing(mesh):
     await mesh.intend("job", "orders", "allow")
     await mesh.intend("bot", "orders", "deny")
+    await mesh.intend("*@east", "orders", "allow")
     mesh.calls("web", "orders", {200: 300})
     mesh.calls("job", "orders", {200: 50, 403: 7}, denied=7)
     mesh.calls("bot", "orders", {403: 1}, denied=1)
