@@ -54,7 +54,6 @@ export function graph(select) {
       const attributes = {
         class: [...classes, TONES[part.State], isSick(part) && "sick"].filter(Boolean).join(" "),
         role: "button",
-        "aria-label": label,
         "aria-pressed": String(part === chosen),
         "data-key": part.ID,
         tabindex: part === stop ? 0 : -1,
@@ -62,7 +61,7 @@ export function graph(select) {
         onclick: () => select(part === chosen ? "" : part.ID),
         onkeydown: (/** @type {KeyboardEvent} */ event) => press(event, part),
       };
-      return svg("g", attributes, svg("title", {}, label), shapes);
+      return svg("g", attributes, svg("title", {}, label), shapes); // the title is its name and its tooltip
     }
 
     /**
