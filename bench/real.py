@@ -28,7 +28,7 @@ def program() -> str:
 
 
 def version() -> str:
-    """As in "grpc-go v1.63.2 and net/http of go1.19.8"."""
+    """As in "grpc-go v1.86.0 and net/http of go1.27.5"."""
     words = _go("version", "-m", program()).partition(": ")[2].split()
     return f"grpc-go {words[words.index('google.golang.org/grpc') + 1]} and net/http of {words[0]}"
 
@@ -70,7 +70,7 @@ def send(workload: Workload, port: int, requests: int, seconds: float = 0, timeo
 
 def _go(*arguments: str) -> str:
     if not shutil.which("go"):
-        raise PeerMissing("Go is not installed: run `apt-get install golang-go`")
+        raise PeerMissing("Go is not installed: install Go 1.27")
     environment = {**os.environ, "GOTOOLCHAIN": "local"}
     done = subprocess.run(["go", *arguments], cwd=_SOURCES, env=environment, capture_output=True, text=True)
     if done.returncode:

@@ -41,4 +41,20 @@ jobs:
         with:
           init-shell: none
           micromamba-binary-path: /usr/local/bin/micromamba
+      # Debian 12's own toolchains are too old.
+      - run: .ci/install-tools gcc=16 >>"$GITHUB_PATH"
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
+          cache: false
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
+      - uses: stCarolas/setup-maven@v5
+        with:
+          maven-version: 3.10.3
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - run: chown -R root . && .ci/run ${{ matrix.part && 'long' }} ${{ matrix.part }}

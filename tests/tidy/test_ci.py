@@ -85,3 +85,14 @@ def test_ci_installs_every_program_that_tests_need() -> None:
     script = (PROJECT / ".ci" / "run").read_text()
     for package in external_programs.DEBIAN_PACKAGES.values():
         assert f"={package}\n" in script
+    for program, toolchain in external_programs.TOOLCHAINS.items():
+        assert f"[{program}]='{toolchain}'\n" in script
+
+
+def test_missing_toolchain_stops_ci_in_one_line(ci: Runner) -> None:
+    programs = ci.folder / "bin"
+    (programs / "mvn").unlink()
+    for name in ("bash", "dirname"):
+        (programs / name).symlink_to(external_programs.require(name))
+    done = subprocess.run([ci.folder / ".ci/run"], env={"PATH": programs}, capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (1, "mvn is missing: install Maven 3.10\n")

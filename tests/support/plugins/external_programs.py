@@ -21,8 +21,6 @@ DEBIAN_PACKAGES = {
     "zsh": "zsh",
     "pebble": "pebble",
     "h2load": "nghttp2-client",
-    "node": "nodejs",
-    "npm": "npm",
     "chromium": "chromium",
     "nghttp": "nghttp2-client",
     "nghttpd": "nghttp2-server",
@@ -38,7 +36,6 @@ DEBIAN_PACKAGES = {
     "dockerd": "docker.io",
     "docker": "docker.io",
     "docker-compose": "docker-compose",
-    "go": "golang-go",
     "nft": "nftables",
     "iptables": "iptables",
     "conntrack": "conntrack",
@@ -48,6 +45,9 @@ DEBIAN_PACKAGES = {
     "qemu-aarch64-static": "qemu-user-static",
 }
 """Program -> the Debian package that holds it."""
+
+TOOLCHAINS = {"gcc": "GCC 16", "go": "Go 1.27", "node": "Node.js 26", "npm": "Node.js 26"}
+"""Program -> its toolchain, of which Debian 12 has only an older version."""
 
 BUILT = {
     "grpc-go-client": "tests/interop/build-grpc-go",
@@ -83,9 +83,14 @@ def find(program: str) -> str | None:
 def require(program: str) -> str:
     """The program's path."""
     if not (path := find(program)):
-        command = BUILT.get(program) or f"apt-get install {DEBIAN_PACKAGES.get(program, program)}"
-        missing(f"{program} {MISSING}: {command}")
+        missing(f"{program} {MISSING}: {_install_hint(program)}")
     return path
+
+
+def _install_hint(program: str) -> str:
+    if program in TOOLCHAINS:
+        return f"install {TOOLCHAINS[program]}"
+    return BUILT.get(program) or f"apt-get install {DEBIAN_PACKAGES.get(program, program)}"
 
 
 def missing(problem: str) -> NoReturn:
