@@ -20,21 +20,22 @@
 enum fault { NONE, HUNG_DISK, SLOW_DISK, FULL_DISK, STUCK_LOG, HANGING_RESOLVER, PARTITION };
 enum effect { ACCESSES = 0, GROWS = 1, SYNCS = 2 };
 
-static const useconds_t SLOW_US = 1500000, POLL_US = 20000;
+constexpr useconds_t SLOW_US = 1'500'000;
+constexpr useconds_t POLL_US = 20'000;
 static const char DISKS[] = "/run/disks/";
 static volatile struct { int pid, fault, met; } *order;
 
-#define NEXT(name) ({ static void *next; (__typeof__(&name))(next ?: (next = dlsym(RTLD_NEXT, #name))); })
+#define NEXT(name) ({ static void *next; (typeof(&name))(next ?: (next = dlsym(RTLD_NEXT, #name))); })
 
 __attribute__((constructor)) static void map_order(void) {
     int file = open("/run/fault", O_RDWR | O_CLOEXEC);
     if (file < 0) abort();
-    order = mmap(NULL, sizeof *order, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    order = mmap(nullptr, sizeof *order, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     close(file);
 }
 
-static int has(enum fault fault) { return order && order->fault == (int)fault && order->pid == getpid(); }
-static int has_bad_disk(void) { return has(HUNG_DISK) || has(SLOW_DISK) || has(FULL_DISK); }
+static bool has(enum fault fault) { return order && order->fault == (int)fault && order->pid == getpid(); }
+static bool has_bad_disk(void) { return has(HUNG_DISK) || has(SLOW_DISK) || has(FULL_DISK); }
 static void meet(void) { __sync_fetch_and_add(&order->met, 1); }
 
 static void hang(enum fault fault) {
@@ -42,9 +43,9 @@ static void hang(enum fault fault) {
     while (has(fault)) usleep(POLL_US);
 }
 
-/* Delays the call as the disk would. Returns 1, with errno set, if the call has to fail. */
-static int path_fails(const char *path, int effect) {
-    if (!has_bad_disk() || strncmp(path, DISKS, strlen(DISKS))) return 0;
+/* Delays the call as the disk would. Returns true, with errno set, if the call has to fail. */
+static bool path_fails(const char *path, int effect) {
+    if (!has_bad_disk() || strncmp(path, DISKS, strlen(DISKS))) return false;
     if (has(HUNG_DISK)) hang(HUNG_DISK);
     if (has(SLOW_DISK) && effect & SYNCS) {
         meet();
@@ -53,17 +54,17 @@ static int path_fails(const char *path, int effect) {
     if (has(FULL_DISK) && effect & GROWS) {
         meet();
         errno = ENOSPC;
-        return 1;
+        return true;
     }
-    return 0;
+    return false;
 }
 
-static int file_fails(int file, int effect) {
+static bool file_fails(int file, int effect) {
     char link[32], path[64] = "";
     if (file == STDERR_FILENO && has(STUCK_LOG)) meet(); /* the pipe is really full */
-    if (!has_bad_disk()) return 0;
+    if (!has_bad_disk()) return false;
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
-    if (readlink(link, path, sizeof path - 1) < 0) return 0;
+    if (readlink(link, path, sizeof path - 1) < 0) return false;
     return path_fails(path, effect | (fcntl(file, F_GETFL) & O_DSYNC ? SYNCS : 0));
 }
 
@@ -104,7 +105,7 @@ int statvfs64(const char *path, struct statvfs64 *found) {
 
 int getaddrinfo(const char *host, const char *port, const struct addrinfo *hints, struct addrinfo **found) {
     struct in6_addr address;
-    int is_name = host && !inet_pton(AF_INET, host, &address) && !inet_pton(AF_INET6, host, &address);
+    bool is_name = host && !inet_pton(AF_INET, host, &address) && !inet_pton(AF_INET6, host, &address);
     if (is_name && has(HANGING_RESOLVER)) hang(HANGING_RESOLVER);
     return NEXT(getaddrinfo)(host, port, hints, found);
 }

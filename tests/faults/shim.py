@@ -17,7 +17,7 @@ _FAULTS = ("", "hung-disk", "slow-disk", "full-disk", "stuck-log", "hanging-reso
 def build() -> None:
     _ORDER.write_bytes(bytes(_LAYOUT.size))
     source = Path(__file__).with_name("shim.c")
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", LIBRARY, source, "-ldl"], check=True)
+    subprocess.run(["cc", "-std=gnu23", "-shared", "-fPIC", "-o", LIBRARY, source, "-ldl"], check=True)
 
 
 @contextlib.contextmanager

@@ -345,9 +345,8 @@ cat /dev/zero > "$0/filler" 2>/dev/null || true
 def fit_clock(tree: Path) -> None:
     """Lets `set_clock` work on this tree's hosts, and `timedatectl set-ntp true` undo it. Needs gcc."""
     source = Path(__file__).with_name("wall_clock.c")
-    subprocess.run(
-        ["gcc", "-O2", "-shared", "-fPIC", "-o", tree / WALL_CLOCK.lstrip("/"), source], check=True
-    )
+    library = tree / WALL_CLOCK.lstrip("/")
+    subprocess.run(["gcc", "-std=c23", "-O2", "-shared", "-fPIC", "-o", library, source], check=True)
     drop_ins = tree / "usr/lib/systemd/system/weft-.service.d"
     drop_ins.mkdir()
     (drop_ins / "wall-clock.conf").write_text(f"[Service]\nEnvironment=LD_PRELOAD={WALL_CLOCK}\n")

@@ -16,7 +16,7 @@ static const volatile int64_t *offset = &none;
 __attribute__((constructor)) static void begin(void) {
     int file = open("/etc/wall-clock", O_RDONLY);
     if (file >= 0) {
-        void *mapped = mmap(0, sizeof *offset, PROT_READ, MAP_SHARED, file, 0);
+        void *mapped = mmap(nullptr, sizeof *offset, PROT_READ, MAP_SHARED, file, 0);
         if (mapped != MAP_FAILED) offset = mapped;
         close(file);
     }
