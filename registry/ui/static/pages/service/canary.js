@@ -118,12 +118,13 @@ function share({ ServiceSubset, Weight, LeastWeight }) {
 }
 
 /**
- * The server says which commands apply. While Abort does, Roll back adds nothing.
+ * The server says which commands apply. Of Abort and Roll back, one is enough. A stuck canary waits for its rollback.
  * @param {Canary} canary
  */
-function offered({ Commands = [] }) {
-  const commands = Commands.includes("abort") ? Commands.filter((name) => name !== "rollback") : Commands;
-  return ACTIONS.filter((action) => commands.includes(action.command));
+function offered({ Commands = [], Stuck }) {
+  const hasBoth = Commands.includes("abort") && Commands.includes("rollback");
+  const spare = hasBoth && (Stuck ? "abort" : "rollback");
+  return ACTIONS.filter(({ command }) => Commands.includes(command) && command !== spare);
 }
 
 /**
