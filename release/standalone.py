@@ -117,7 +117,7 @@ def _add_licences(licences: Path, records: Iterable[dict[str, Any]]) -> None:
 
 
 def _install_libraries(lock: Path, folder: Path, native: Path, processor: Processor) -> None:
-    # pip prefers earlier tags. caio's wheel has only the last, but only its thread_aio needs that glibc.
+    # pip prefers earlier tags. Only caio's wheel needs the last.
     tags = [*(f"manylinux_2_{minor}" for minor in range(GLIBC[1], 4, -1)), "manylinux2014", "manylinux_2_34"]
     platforms = (f"--platform={tag}_{processor.machine}" for tag in tags)
     (own_pip,) = (native / _STDLIB).glob(
@@ -130,7 +130,6 @@ def _install_libraries(lock: Path, folder: Path, native: Path, processor: Proces
 def _add_weft(libraries: Path, wheel: Path, native: Path, processor: Processor) -> None:
     _install_libraries(LOCK, libraries, native, processor)
     shutil.rmtree(libraries / "bin")
-    next(libraries.glob("caio/thread_aio.*.so")).unlink()
     with zipfile.ZipFile(wheel) as files:
         files.extractall(libraries)
 
@@ -146,7 +145,8 @@ def _compile_hot_path(libraries: Path, native: Path, headers: Path, processor: P
 
 def _add_c_libraries(home: Path, conda: Path, processor: Processor) -> None:
     """Copies each shared library that a binary needs, apart from glibc."""
-    pending = list(_binaries(home))
+    # Where caio's extension cannot load, a server writes its log from a thread of Python.
+    pending = [binary for binary in _binaries(home) if binary.parent.name != "caio"]
     present = {path.name for path in pending}
     while pending:
         for name in sorted(needed_by(binary := pending.pop()) - present):

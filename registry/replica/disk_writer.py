@@ -28,7 +28,7 @@ def disk_writer() -> UringWriter | ThreadWriter | PythonWriter:
         log.info("io_uring is unavailable; writing the Raft log from a thread", error=str(error))
     try:
         return ThreadWriter()
-    except ImportError:  # caio's C thread needs glibc 2.34
+    except ImportError:  # caio's extension needs glibc 2.34
         return PythonWriter()
 
 
