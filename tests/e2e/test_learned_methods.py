@@ -1,7 +1,6 @@
 """Default deny with learned methods, on five services in Go, and with grpcurl and grpc-health-probe."""
 
 import json
-import re
 import subprocess
 import threading
 from collections import Counter
@@ -126,8 +125,6 @@ def shop(mesh, capsys, tmp_path, monkeypatch):
     build = [PROJECT / "tests/interop/build-grpc-shop"]
     with outside():
         built = subprocess.run(build, capture_output=True, text=True, timeout=900, check=False)
-    if built.returncode and re.search("requires go|invalid go version", built.stderr, re.IGNORECASE):
-        pytest.skip("grpc-health-probe needs a current Go")
     assert built.returncode == 0, built.stderr
     running = Shop(mesh, Path(built.stdout.strip()), capsys)
     monkeypatch.chdir(tmp_path)
