@@ -31,7 +31,7 @@ class PastRules:
 
     def observe(self, now_s: float, state: State) -> None:
         tables = state[INTENTIONS], state[CONFIG_ENTRIES]
-        if self._versions and all(map(is_, tables, self._versions[0].tables)):
+        if self._versions and all(map(is_, tables, self._versions[0].tables, strict=True)):
             self._versions.popleft()
         judge = HealthEvaluator(state, CatalogCache(self._default_allow), FailedChecks(state, {}))
         self._versions.appendleft(_Version(tables, state[HISTORY_HEAD].last, judge, now_s))
