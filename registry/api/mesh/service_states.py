@@ -189,7 +189,7 @@ def evaluate_health(
             yield
         if called:
             called.inbound.append(flow)
-            if health < called.health:
+            if health < called.health or (health is called.health and called.worst is None):
                 called.health = health
                 called.worst = flow if health < Health.OK else None
     avoided = {pair for pair in states if any(state.rank is Rank.AVOIDED for _, state in states[pair])}
