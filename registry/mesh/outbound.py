@@ -295,7 +295,9 @@ class OutboundCompiler:
         }
         is_transparent = caller.proxy.mode == TRANSPARENT
         if is_transparent or ROWS in caller.features:
-            whole = {name: it for name, it in linked.items() if is_transparent or name == without_port(name)}
+            whole = {
+                name: link for name, link in linked.items() if is_transparent or name == without_port(name)
+            }
             for name in sorted(_extra_port_upstreams(whole) - rows.keys()):
                 rows[name] = self._memo.get("port", name, (), partial(parse_upstream_name, name))
                 linked[name] = self._compile_routes(caller, rows[name], settings, caller.peers)

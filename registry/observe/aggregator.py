@@ -177,7 +177,8 @@ class Aggregator:
         return self._active_s
 
     def _notice_stall(self, now: float) -> None:
-        seen_s, self._seen_lag_s = self._seen_lag_s, self._lag_s()
+        seen_s = self._seen_lag_s
+        self._seen_lag_s = self._lag_s()
         if (stalled_s := self._seen_lag_s - seen_s) >= LATE_S:
             self._dates.on_stall(now - stalled_s, now)
             if stalled_s >= LOSS_S or not self.leads:  # a follower forwards its late reports without dates
@@ -386,7 +387,8 @@ class Aggregator:
         losses, self._unsent_losses = self._unsent_losses, 0
         incomplete, self._incomplete = self._incomplete, {}
         now = self.now()
-        told_s, self._told_s = self._told_s, now
+        told_s = self._told_s
+        self._told_s = now
         gaps = self._gaps.within(told_s, now)
         request = ReportRequest(
             gap_ms=round((now - gaps[0].since_s) * 1000) if gaps else 0,

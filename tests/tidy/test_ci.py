@@ -60,7 +60,7 @@ def test_cheap_checks_run_first_and_external_programs_are_required(ci: Runner) -
 def test_minimal_debian_installs_only_packages_in_readme() -> None:
     (packages,) = re.findall(r"--include=(\S+)", (PROJECT / ".ci" / "minimal").read_text())
     readme = (PROJECT / "README.md").read_text()
-    assert {it for it in packages.split(",") if f"`{it}`" not in readme} <= {"ca-certificates"}
+    assert {name for name in packages.split(",") if f"`{name}`" not in readme} <= {"ca-certificates"}
 
 
 @pytest.mark.parametrize("step", ["check", "docs", FIRST, "tests/interop/install-honcho"])

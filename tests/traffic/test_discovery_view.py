@@ -145,7 +145,7 @@ async def test_client_reaches_what_it_would_have_reached(company, seed):
             if (kind := company.kinds.get(meant.lower())) is None:
                 assert inside[row_id] == address
                 continue
-            alike = {it for it, its in company.kinds.items() if its == kind and meant.lower() in sick}
+            alike = {other for other, its in company.kinds.items() if its == kind and meant.lower() in sick}
             allowed = {meant, *(other.upper() if meant.isupper() else other for other in alike)}
             assert await company.call(inside[row_id]) in allowed, (client.__name__, row_id)
 

@@ -103,7 +103,7 @@ class Lookups:
         except _Refused as refused:
             return refused.answer.to_response()
         response = reading.instances.to_response()
-        found = [it for _, it in reading.entries if it]
+        found = [meshed for _, meshed in reading.entries if meshed]
         if found or len(reading.entries) != len(_body_of(reading.instances)):
             entries = await self._moved(reading, found) if found else [entry for entry, _ in reading.entries]
             response.body = orjson.dumps(entries, option=orjson.OPT_INDENT_2 * ("pretty" in request.query))
@@ -115,7 +115,8 @@ class Lookups:
         remaining = iter(hosts)
         await self._warn_of_surprises(reading, found[0].row.service)
         return [
-            answers.moved(entry, it, next(remaining), ports) if it else entry for entry, it in reading.entries
+            answers.moved(entry, meshed, next(remaining), ports) if meshed else entry
+            for entry, meshed in reading.entries
         ]
 
     # --- reading ---
@@ -259,7 +260,11 @@ class Lookups:
 
 
 def _with_passing_sidecars(listed: list[tuple[Entry, Found | None]]) -> list[tuple[Entry, Found | None]]:
-    return [(entry, it) for entry, it in listed if not it or answers.status_of(it.sidecar) == answers.PASSING]
+    return [
+        (entry, found)
+        for entry, found in listed
+        if not found or answers.status_of(found.sidecar) == answers.PASSING
+    ]
 
 
 def _only(query: Iterable[tuple[str, str]], names: Sequence[str]) -> Query:

@@ -150,7 +150,7 @@ def adapt_check(check: Fields, default_id: str, own: Own) -> tuple[str, Fields |
             if (
                 kind == "http"
                 and host
-                and not any(value for it, value in headers.items() if it.lower() == "host")
+                and not any(value for name, value in headers.items() if name.lower() == "host")
             ):
                 adapted["header"] = headers | {"Host": [authority]}
     return check_id, adapted

@@ -93,16 +93,15 @@ class RowAddresses:
         found = list(map(_with_proven_likeness, found, map(rows.get, hosts), strict=False))
         wish = _Wish(found)
         pairs = list(zip(hosts, found, strict=True))
-        if all(host in self._given and rows.get(host) == it.row for host, it in pairs) and self._listens(
-            wish
-        ):
+        are_given = all(host in self._given and rows.get(host) == entry.row for host, entry in pairs)
+        if are_given and self._listens(wish):
             wish.hosts = hosts
             wish.is_open.set()
-        if not wish.hosts or any(it.health_index > self._given[host] for host, it in pairs):
+        if not wish.hosts or any(entry.health_index > self._given[host] for host, entry in pairs):
             await self._wait_for(wish)
-        for host, it in zip(wish.hosts, found, strict=True):
-            newest = max(it.health_index, self._given.pop(host, 0))
-            self._given[host] = newest if it.health_index else 0
+        for host, entry in zip(wish.hosts, found, strict=True):
+            newest = max(entry.health_index, self._given.pop(host, 0))
+            self._given[host] = newest if entry.health_index else 0
         return wish.hosts, self._keeper.state.listener_ports
 
     async def _wait_for(self, wish: _Wish) -> None:
@@ -185,7 +184,7 @@ class RowAddresses:
             if unrouted.isdisjoint(wish.hosts) and self._listens(wish):
                 wish.is_open.set()
             if unknown.isdisjoint(
-                host for host, it in zip(wish.hosts, wish.found, strict=True) if it.health_index
+                host for host, entry in zip(wish.hosts, wish.found, strict=True) if entry.health_index
             ):
                 wish.is_known.set()
         await self._replace_taken_ports(readiness.taken)

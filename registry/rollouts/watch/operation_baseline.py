@@ -53,7 +53,8 @@ class OperationBaseline:
 
     def load(self, state: State) -> Steps[None]:
         """Sums the earlier reports, without those of a change that was undone. Only the first call works."""
-        reports, self._unread = self._unread, None
+        reports = self._unread
+        self._unread = None
         if reports is None:
             return
         change = state[CHANGES].get((self._number,))

@@ -52,9 +52,9 @@ _services = st.builds(
 def _rows(kind: Layout, records: Iterable[bytes], row: Any) -> list[Any]:
     shared = Interner()
     return [
-        it
+        made
         for record in records
-        for it in map(row, *kind.decode_columns(decode_batch(record), shared), strict=False)
+        for made in map(row, *kind.decode_columns(decode_batch(record), shared), strict=False)
     ]
 
 

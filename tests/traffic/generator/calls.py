@@ -136,7 +136,7 @@ class Traffic:
             self._duration_s,
             self._load,
             self._callers_start_s,
-            tuple(it._replace(number=number) for number, it in enumerate(calls)),
+            tuple(call._replace(number=number) for number, call in enumerate(calls)),
             tuple(sorted(events.steps, key=lambda step: step.at_s)),
             tuple(events.words),
             events.steps[0] if is_lasting else None,

@@ -194,7 +194,9 @@ class Weft(Side):
         service = self.scene.service
         members = service.subset(is_tester)
         listed = tuple(
-            replace(target.instances[n], healthy=it) for n, it in self.listing.items() if n in members
+            replace(target.instances[n], healthy=is_healthy)
+            for n, is_healthy in self.listing.items()
+            if n in members
         )
         if not service.policy:
             return replace(target, instances=listed)

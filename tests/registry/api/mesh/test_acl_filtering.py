@@ -222,7 +222,7 @@ async def test_proxy_list_requires_service_and_node_read(admin: Person, person: 
 async def test_graph_counts_only_readable_instances(admin: Person, person: Person) -> None:
     measured(admin.client)
     found = await person.get("/v1/mesh/graph")
-    assert [(it["Source"], it["Destination"]) for it in found["Edges"]] == [
+    assert [(edge["Source"], edge["Destination"]) for edge in found["Edges"]] == [
         ("(hidden callers)", "web"),
         ("web", "(hidden upstreams)"),
         ("web", "orders"),
