@@ -12,6 +12,7 @@ from tests.support.forking import WEFT
 from tests.support.processes import Child, children, free_port, sidecar_port_flag
 from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
+from weft.host.linux import pidfd_open
 
 
 def test_sidecar_restarts_after_supervisor_kill_while_registry_is_down(tmp_path):
@@ -25,9 +26,10 @@ def test_sidecar_restarts_after_supervisor_kill_while_registry_is_down(tmp_path)
         eventually(ready.exists, "the sidecar serves")
         return process
 
-    def kill(pidfd):
-        with contextlib.suppress(ProcessLookupError):
-            signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+    def kill(pid, pidfd):
+        if not select.select([pidfd], [], [], 0)[0]:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
         os.close(pidfd)
 
     ports = f"--admin-address=127.0.0.1:{free_port()} {sidecar_port_flag()}"
@@ -35,8 +37,9 @@ def test_sidecar_restarts_after_supervisor_kill_while_registry_is_down(tmp_path)
         with running_dev() as dev:
             first = start(dev.http)
             eventually((state / "config").exists, "the configuration is on disk")
-        sidecar = os.pidfd_open(*children(first.pid))
-        stack.callback(kill, sidecar)
+        (pid,) = children(first.pid)
+        sidecar = pidfd_open(pid)
+        stack.callback(kill, pid, sidecar)
         first.kill()
         # It hangs up at once. On a closed port of loopback, commands wait for a registry that starts.
         dead = stack.enter_context(socketserver.TCPServer(("127.0.0.1", 0), socketserver.BaseRequestHandler))

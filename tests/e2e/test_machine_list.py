@@ -239,7 +239,8 @@ def test_named_user_runs_only_what_root_has_given_it(tmp_path):
     as_user = "setpriv --reuid {} --regid 65534 --clear-groups env --chdir=/ HOME=/nonexistent".format
     with lan(tmp_path) as machines:
         vm = machines.host("vm")
-        folders = {parent for path in (PROJECT, Path(sys.executable).resolve()) for parent in path.parents}
+        needed = PROJECT, Path(sys.base_prefix), Path(sys.executable).resolve()
+        folders = {parent for path in needed for parent in path.parents}
         vm.run(
             f"chmod o+x {' '.join(str(parent) for parent in folders if parent.name and parent.name != 'tmp')}"
         )
