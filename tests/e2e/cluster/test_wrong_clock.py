@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.faults.clocks import DAY_S
 from tests.support.other_programs.etcd import running_etcd
-from tests.support.real_processes.released import ADD_MEMFD, SECOND_RELEASE, released_source
+from tests.support.real_processes.released import ADD_MISSING, SECOND_RELEASE, released_source
 from tests.support.real_processes.servers import Server, prepare
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
@@ -39,7 +39,7 @@ def set_clock(server: Server, ahead_s: int) -> None:
 
 def start(server: Server, source: Path) -> None:
     begin = BEGIN.format(clock=str(clock_of(server)), source=str(source))
-    server.weft = (sys.executable, "-c", ADD_MEMFD + begin)
+    server.weft = (sys.executable, "-c", ADD_MISSING + begin)
     server.start()
 
 

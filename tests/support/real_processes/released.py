@@ -22,10 +22,12 @@ RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_
 EACH_RELEASE = [
     pytest.param(it, id=it[:7], marks=[pytest.mark.long] if it in RELEASES[1:-1] else []) for it in RELEASES
 ]
-# The first releases need this function, which conda-forge's Python lacks.
-ADD_MEMFD = """
-import ctypes, os
+# The first releases need these names, which conda-forge's Python lacks.
+ADD_MISSING = """
+import ctypes, os, socket
 os.memfd_create = lambda name, flags=1: ctypes.CDLL(None).memfd_create(name.encode(), flags)
+os.pidfd_open = lambda pid, flags=0: ctypes.CDLL(None).syscall(434, pid, flags)
+socket.TCP_NOTSENT_LOWAT = 25
 """
 ROOTS = ("weft*", "registry", "sidecar", "ca")
 _LINES = (PROJECT / "tests/weft_cli/options/released_commands.txt").read_text().splitlines()
@@ -49,4 +51,4 @@ def released_weft(folder: Path, commit: str = PREVIOUS_RELEASE) -> tuple[str, ..
     """What runs its `weft` command."""
     source = released_source(folder, commit)
     begin = f"import sys; sys.path[0] = {str(source)!r}; from weft.cli import main; sys.exit(main())"
-    return sys.executable, "-c", ADD_MEMFD + begin
+    return sys.executable, "-c", ADD_MISSING + begin
