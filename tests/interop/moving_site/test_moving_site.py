@@ -98,7 +98,7 @@ def add_failover(east, west):
 
 
 def fail_over_and_back(site, abroad):
-    """One instance stops, and the other one goes into maintenance for a while."""
+    """One instance stops, and the other one goes into maintenance. All calls return once both are back."""
     stopped, paused = site.instances(["orders"])
     others = site.instances(["web", "db"])
     stop(stopped)
@@ -107,6 +107,7 @@ def fail_over_and_back(site, abroad):
     site.settles()
     paused.host.run(f"weft maint --disable --service {paused.id} --token-file team.token")
     site.serving = [*others, paused]
+    site.start(stopped.host, "orders")
     site.settles()
 
 
