@@ -19,6 +19,7 @@ CALLEES = {
     "dns db": "db",
 }
 QUIET_CALLS = 8  # of each route; by then each caller has used each instance that it knows
+AWAY_CALLS = 200  # of all routes; so many miss an instance only if it has no share
 PAUSE_S = 0.1
 
 
@@ -80,6 +81,17 @@ class Load:
 
         eventually(have_settled, f"the calls reach {names}")
         print(f"after {len(self.calls)} calls, they reach {sorted(names)}")
+
+    def leaves(self, name):
+        """Waits until no new call goes to this program."""
+        first = len(self.calls)
+
+        def have_left():
+            assert not self.wrong_calls(), self.wrong_calls()
+            answers = [call.answer for call in self.calls[first:]]
+            return len(answers) >= AWAY_CALLS and name not in answers[-AWAY_CALLS:]
+
+        eventually(have_left, f"the calls leave {name}")
 
     def wrong_calls(self):
         """Returns those that have failed, or have reached another service. A replica fails a call."""
