@@ -82,9 +82,15 @@ class Call:
 
 
 class Application:
-    """The program. `on_call` gets each call once it has ended."""
+    """The program. `on_call` gets each call once it has ended. `lacks_right` says if an instance may end."""
 
-    def __init__(self, on_call: Callable[[Call], None], check: Callable[[object, str, str], None]) -> None:
+    def __init__(
+        self,
+        on_call: Callable[[Call], None],
+        check: Callable[[object, str, str], None],
+        lacks_right: Callable[[Instance], bool],
+    ) -> None:
+        self._lacks_right = lacks_right
         self.instances: dict[str, Instance] = {}
         self.busy: list[str] = []  # services that get more calls, which do not wait for each other
         self.written = set[str]()  # services that get POSTs, whose loss no retry hides
@@ -109,7 +115,8 @@ class Application:
         unit = instance.sidecar
 
         def on_exit() -> None:
-            is_wanted = not unit.may_fail and unit.stopped is not process.parent
+            may_end = unit.may_fail or self._lacks_right(instance)
+            is_wanted = not may_end and unit.stopped is not process.parent
             is_unasked = is_wanted and process.exit_code == -signal.SIGTERM
             self._check(not is_unasked, "application", f"{unit} has stopped its application")
 
