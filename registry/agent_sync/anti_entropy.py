@@ -90,10 +90,12 @@ class AntiEntropy:
         intervals: SyncIntervals,
         ownership: Callable[[], NodeOwnership] = lambda: NodeOwnership.OWN,
         registrant_query: Callable[[str], dict[str, str]] = lambda _: {},
+        has_lease: Callable[[], bool] = lambda: False,
     ) -> None:
         """`registrant_query` returns the parameters by which the servers record who registered a service."""
         self._registrant_query = registrant_query
         self._ownership = ownership
+        self._has_lease = has_lease
         self._is_name_taken = False  # at the last full sync, another machine had the node's name
         self._woken = asyncio.Event()
         self._flush_requested = asyncio.Event()  # set by `flush`, to skip the wait of BATCH_S
@@ -320,7 +322,9 @@ class AntiEntropy:
         """Raises NodeNameTaken if the node belongs to a server, or to another live machine."""
         assert remote.node is not None
         alive = remote.checks.get(NODE_ALIVE_ID)
-        is_other = remote.node["ID"] not in ("", self.node.id) or self._ownership() is not NodeOwnership.OWN
+        # A rebuilt machine finds its predecessor's id on a node that its own lease keeps alive.
+        has_other_id = remote.node["ID"] not in ("", self.node.id) and not self._has_lease()
+        is_other = has_other_id or self._ownership() is not NodeOwnership.OWN
         if SERVER_SERVICE in remote.services or (is_other and alive and alive["Status"] == PASSING):
             raise NodeNameTaken(
                 f"--node-name {self.node.name}: another machine has this name ({remote.node['Address']}, "

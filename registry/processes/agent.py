@@ -219,7 +219,15 @@ class AgentProcess:
         pace = SyncIntervals(settings.sync_interval_s, self._random)
         access = self._access = AgentAccess(node.name, home.path, self._callers, tokens, agent.services)
         sync = self._sync = AntiEntropy(
-            log, node, servers, tokens, self._clock, pace, self._node_ownership, access.registrant_query
+            log,
+            node,
+            servers,
+            tokens,
+            self._clock,
+            pace,
+            self._node_ownership,
+            access.registrant_query,
+            self._has_lease,
         )
         rights = AliasPermissions(self._callers, access.tokens_for_check)
         elsewhere = RemoteAlias(servers, tokens, access).evaluate
@@ -370,6 +378,9 @@ class AgentProcess:
         self._sync.request_full_sync()
         if self.member:
             self.member.keepalive.reconnect()
+
+    def _has_lease(self) -> bool:
+        return self.member is not None and self.member.status.state is State.JOINED
 
     def _node_ownership(self) -> NodeOwnership:
         if self.member and self.settings.is_ephemeral and self.member.status.state is State.REMOVED:

@@ -13,6 +13,7 @@ from registry.catalog.cross_table import liveness
 from registry.catalog.cross_table.acl import delete_acl
 from registry.catalog.tables.checks import CHECKS
 from registry.catalog.tables.members import MEMBERS
+from registry.catalog.tables.nodes import NODES
 from registry.catalog.tables.registrants import REGISTRANTS
 from registry.catalog.tables.services import SERVICES
 from registry.errors import NoServers
@@ -377,6 +378,21 @@ async def test_instance_reports_in_an_outage_with_a_token_that_its_agent_cannot_
     second = {"Name": "web", "ID": "web-2", "Port": 8081}
     status, *_ = await site.machine.call("PUT", "/v1/agent/service/register", second, token["SecretID"])
     assert status >= 500, "the token may be valid, so its holder must try again"
+
+
+@at_agent
+async def test_rebuilt_machine_takes_over_its_node_while_that_still_passes(site):
+    """Its own lease keeps the node passing, so waiting for the node to fail would never end."""
+    await site.agents.aclose()
+    registry = site.server.client.registry
+    await registry._writer.propose(
+        lambda stamp: liveness.report_agents(stamp, [liveness.alive_report("vm1", None, is_ephemeral=False)])
+    )
+    _, token = await registry._agents_port.enroller.create_token("vm1", 60_000)
+    site.folder /= "rebuilt"
+    await site.start_agent(join_token=str(token))
+    new_id = site.machine.client.registry.node.id
+    await until(lambda: site.state[NODES].get(("vm1",)).id == new_id, "the catalog has the new machine")
 
 
 @at_agent
