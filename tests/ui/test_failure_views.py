@@ -71,7 +71,9 @@ def test_pooled_connection_appears_in_graph_and_change_preview(tab, shop):
     expect(tab.get_by_role("img", name="Open: at most 3,")).to_be_visible()
     tab.get_by_role("button", name="Edit intention").click()
     tab.get_by_label("Action").select_option("deny")
-    expect(tab.locator(".preview .warn li")).to_contain_text("orders → db: 3 open connections")
+    # The instance that the demo has killed may have had a connection too.
+    effect = re.compile("orders → db: (1 request and )?3 open connections")
+    expect(tab.locator(".preview .warn li")).to_contain_text(effect)
     expect(tab.locator(".caveats li")).to_contain_text(
         [re.compile(r"begin at \d\d:\d\d:\d\d,"), "Only Weft's sidecars report"]
     )
