@@ -37,7 +37,8 @@ class Runner:
         step = f'echo "$1 peers=$WEFT_REQUIRE_PEERS" >> {self.asked}; [ "$1" != "{failing}" ] || exit 2'
         self._program("bin/make", step)
         self._program(".ci/minimal", f"set minimal; {step}")
-        env = {"PATH": f"{self.folder / 'bin'}:{os.environ['PATH']}", "PYTHON": "true", "FAILING": failing}
+        env = {"PATH": f"{self.folder / 'bin'}:{os.environ['PATH']}", "FAILING": failing}
+        env |= {"PYTHON": "true", "DEBIAN_PYTHON": "true"}
         return subprocess.run([self.folder / ".ci" / "run", *arguments], env=env, cwd="/").returncode
 
     def _program(self, name: str, does: str) -> None:
