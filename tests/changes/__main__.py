@@ -35,7 +35,7 @@ def main():
     parser.add_argument("--jobs", type=int)
     given = parser.parse_args()
     table, outages, slowest_s, exceptions = Counter(), Counter(), Counter(), 0
-    with multiprocessing.Pool(given.jobs, initializer=own_network.enter) as pool:
+    with multiprocessing.get_context("fork").Pool(given.jobs, initializer=own_network.enter) as pool:
         for seed, text, strict, plain, broken in pool.imap(
             run, given.only or range(given.first, given.first + given.seeds)
         ):
