@@ -46,6 +46,11 @@ class Cluster:
         self.server.write("/root/entry.json", json.dumps(entry))
         self.weft("config write entry.json")
 
+    def change_catalog(self):
+        """grpc-spring looks services up at each registration, but not when an instance begins to pass."""
+        self.weft("services register --name other --port 1")
+        self.weft("services deregister other")
+
     def save(self, name, service="orders"):
         """Saves a file of the guide, for another service than its example's."""
         text = guides.file(GUIDE, name).replace("orders", service)

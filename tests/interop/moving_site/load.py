@@ -19,7 +19,6 @@ CALLEES = {
     "dns db": "db",
 }
 QUIET_CALLS = 8  # of each route; by then each caller has used each instance that it knows
-AWAY_CALLS = 200  # of all routes; so many miss an instance only if it has no share
 PAUSE_S = 0.1
 
 
@@ -70,28 +69,17 @@ class Load:
         """Waits until new calls of each route go to all of these programs of its callee, and to no other."""
         first = len(self.calls)
 
-        def has_settled(route):
-            answers = [call.answer for call in self.calls[first:] if call.route == route]
-            wanted = {name for name in names if name.startswith(CALLEES[route])}
-            return len(answers) >= QUIET_CALLS and set(answers[-QUIET_CALLS:]) == wanted
-
         def have_settled():
             assert not self.wrong_calls(), self.wrong_calls()
-            return all(map(has_settled, CALLEES))
+            for route, callee in CALLEES.items():
+                answers = [call.answer for call in self.calls[first:] if call.route == route][-QUIET_CALLS:]
+                wanted = {name for name in names if name.startswith(callee)}
+                if len(answers) < QUIET_CALLS or set(answers) != wanted:
+                    raise LookupError(f"{route} reaches {answers}")
+            return True
 
-        eventually(have_settled, f"the calls reach {names}")
+        eventually(have_settled, f"the calls reach {names}", despite=LookupError)
         print(f"after {len(self.calls)} calls, they reach {sorted(names)}")
-
-    def leaves(self, name):
-        """Waits until no new call goes to this program."""
-        first = len(self.calls)
-
-        def have_left():
-            assert not self.wrong_calls(), self.wrong_calls()
-            answers = [call.answer for call in self.calls[first:]]
-            return len(answers) >= AWAY_CALLS and name not in answers[-AWAY_CALLS:]
-
-        eventually(have_left, f"the calls leave {name}")
 
     def wrong_calls(self):
         """Returns those that have failed, or have reached another service. A replica fails a call."""

@@ -54,6 +54,7 @@ class Site:
         """Waits until the calls reach the instances that should serve them."""
         for instance in self.serving:
             instance.passes()
+        self.east.change_catalog()
         self.load.reaches({instance.name for instance in self.serving if instance.role != "replica"})
 
     def move(self, instances):

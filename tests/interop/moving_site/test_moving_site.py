@@ -106,9 +106,9 @@ def fail_over_and_back(site, abroad):
     site.serving = [*others, abroad]
     site.settles()
     paused.host.run(f"weft maint --disable --service {paused.id} --token-file team.token")
-    site.start(stopped.host, "orders").passes()
-    # grpc-spring looks services up only at a registration, so it may never learn of the new instance.
-    site.load.leaves(abroad.name)
+    site.serving = [*others, paused]
+    site.start(stopped.host, "orders")
+    site.settles()
 
 
 def test_site_moves_deploys_and_fails_over_and_no_call_fails(tmp_path):
