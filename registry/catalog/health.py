@@ -44,7 +44,8 @@ def _under_own_name(entry: ServiceEntry) -> ServiceEntry:
     row = under_own_name(entry.service)
     if row is entry.service:
         return entry
-    return ServiceEntry(entry.node, row, tuple(with_values(check, service_tags=()) for check in entry.checks))
+    checks = (with_values(check, service_tags=(), indexes=check.indexes) for check in entry.checks)
+    return ServiceEntry(entry.node, row, tuple(checks))
 
 
 def read_connect_nodes(state: State, name: str) -> Read[tuple[ServiceEntry, ...]]:

@@ -21,4 +21,4 @@ def is_supervised_sidecar(row: Service) -> bool:
 
 
 def under_own_name(row: Service) -> Service:
-    return with_values(row, tags=(), meta={}) if is_supervised_sidecar(row) else row
+    return with_values(row, tags=(), meta={}, indexes=row.indexes) if is_supervised_sidecar(row) else row

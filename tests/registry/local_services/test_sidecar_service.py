@@ -142,5 +142,7 @@ async def test_supervisors_sidecar_has_the_tags_only_in_the_mesh(client: Client,
     assert len(await client.get("/v1/catalog/service/shop-sidecar-proxy?tag=public")) == len(by_name)
     (entry,) = await client.get("/v1/health/service/shop-sidecar-proxy")
     assert (entry["Service"]["Tags"], bool(entry["Service"]["Meta"])) == (by_name, not is_supervised)
-    (entry,) = await client.get("/v1/health/connect/shop?tag=public")
-    assert entry["Service"]["Meta"] == {"k": "v"}
+    (in_mesh,) = await client.get("/v1/health/connect/shop?tag=public")
+    assert in_mesh["Service"]["Meta"] == {"k": "v"}
+    assert entry["Service"]["ModifyIndex"] == in_mesh["Service"]["ModifyIndex"]
+    assert min(check["CreateIndex"] for check in entry["Checks"]) > 0
