@@ -88,8 +88,10 @@ def _schemas(operations: list[Operation], chapters: Iterable[str]) -> dict[str, 
     for kind in sorted(homes, key=lambda kind: kind.__name__ != typed.name_of(kind)):
         name = typed.name_of(kind)
         earlier = schemas.get(name, {})
-        assert not earlier or name != kind.__name__, f"two schemas are named {name}: rename one"
         schema = typed.extend(kind, typed.object_of(kind, is_sent=name in sent), schemas)
+        lost = earlier.get("properties", {}).keys() - schema["properties"].keys()
+        is_extension = name != kind.__name__ and not lost
+        assert not earlier or is_extension, f"two schemas are named {name}: rename one"
         schemas[name] = earlier | schema | {"x-chapter": earlier.get("x-chapter", homes[kind])}
     return schemas
 

@@ -6,12 +6,15 @@ import sys
 import uuid
 from collections import defaultdict
 from contextlib import closing
+from typing import TypedDict
 
 import orjson
 import pytest
 import schemathesis
 
-from registry.api.openapi.document import common_texts
+from registry.api.http.declare import Routes
+from registry.api.http.permission import OPEN
+from registry.api.openapi.document import common_texts, document
 from registry.api.openapi.typed import answer_types, object_of
 from registry.api.routes import ROUTES, RouteTable
 from tests.registry.access.requests import requests
@@ -49,6 +52,20 @@ def test_the_document_is_valid_openapi():
     for kind, name in set(re.findall(r'"#/components/(\w+)/([^"]*)"', orjson.dumps(described()).decode())):
         assert name in described()["components"][kind], f"{name!r} is no type; see notation.py"
     assert len({it["operationId"] for it in operations().values()}) == len(operations())
+
+
+def test_a_body_cannot_replace_an_answer_that_it_does_not_extend():
+    class EventBody(TypedDict):
+        Text: str
+
+    routes = Routes("kv")
+
+    @routes.add("PUT /v1/x", OPEN, None)
+    async def write(call, body: EventBody):
+        """Write."""
+
+    with pytest.raises(AssertionError, match="two schemas are named Event"):
+        document(tuple(routes))
 
 
 def test_documented_permissions_match_access_matrix():
