@@ -10,7 +10,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ...errors import Conflict, CredentialRefused, InvalidCommand
 from .. import limits, rules
 from ..acl_rules import WATCH_ACL, Mode, put_by_mode
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft
 from ..tables.acl_policies import (
     POLICIES,
@@ -23,7 +23,13 @@ from ..tables.acl_policies import (
 from ..tables.acl_tokens import TOKENS, Token, put_token, token_from_pb, token_to_pb, validate_token
 from ..tables.authority import read_authority
 from ..tables.cluster_secrets import AGENTS_TOKEN, SECRETS, WATCH_SECRETS, AgentsToken, SecretsRow
-from ..tables.join_tokens import JOIN_TOKENS, JoinToken, keyed_token_to_pb, put_join_token
+from ..tables.join_tokens import (
+    JOIN_TOKENS,
+    JoinToken,
+    keyed_token_to_pb,
+    put_join_token,
+    validate_join_token,
+)
 
 SERVER_TOKEN_REFUSED = (
     "the join token is unknown, used or expired; make another with: weft join-token create --server"
@@ -80,6 +86,12 @@ def _build_command(stamp: Stamp, change: pb.ChangeSecrets) -> Command:
     command = new_command(stamp)
     command.change_secrets.CopyFrom(change)
     return command
+
+
+@validates("change_secrets")
+def _validate_change_secrets(command: pb.ChangeSecrets) -> None:
+    if command.HasField("create_token"):
+        validate_join_token(command.create_token.token, command.create_token.coded_by)
 
 
 @handles("change_secrets")
@@ -144,6 +156,7 @@ def _save_agents_token(draft: Draft, command: pb.KeepAgentsToken) -> None:
     if draft.state[AGENTS_TOKEN].sealed != command.expected:
         raise Conflict("another server has stored agents.join meanwhile")
     if command.HasField("create"):
+        validate_join_token(command.create.token, command.create.coded_by)
         put_join_token(draft, command.create.token, command.create.coded_by)
     if command.HasField("services_token"):
         policy = policy_from_pb(command.services_policy)

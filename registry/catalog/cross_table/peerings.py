@@ -17,7 +17,7 @@ from ...acl.secrets import SealedSecret
 from ...config_entries.peer_name import PEER_NAME
 from ...errors import Conflict, CredentialRefused, InvalidCommand
 from .. import rules
-from ..command import Builder, Stamp, handles, new_command
+from ..command import Builder, Stamp, handles, new_command, validates
 from ..draft import Draft
 from ..rules import refuse_unless
 from ..state import State
@@ -81,6 +81,16 @@ def update_link(fence: pb.PeerFence, **changes: Any) -> Builder:
 # Joining
 
 
+def _validate_link(command: pb.InvitePeer | pb.AcceptPeer) -> None:
+    rules.check_uuid("ID", command.id)
+    rules.check_meta("Meta", dict(sorted(command.meta.items())))
+    validate_addresses(command.addresses)
+
+
+_VALIDATE_INVITE = validates("invite_peer")(_validate_link)
+_VALIDATE_ACCEPT = validates("accept_peer")(_validate_link)
+
+
 @handles("invite_peer")
 def _apply_invite(draft: Draft, command: pb.InvitePeer) -> str:
     link = _prepare_link(draft, command, dials=False)
@@ -118,9 +128,13 @@ def save_token_addresses(stamp: Stamp, addresses: Sequence[str]) -> Command:
     return command
 
 
+@validates("note_token_addresses")
+def _validate_saved_addresses(command: pb.NoteTokenAddresses) -> None:
+    validate_addresses(command.addresses)
+
+
 @handles("note_token_addresses")
 def _apply_save_addresses(draft: Draft, command: pb.NoteTokenAddresses) -> str:
-    validate_addresses(command.addresses)
     has_room = len(draft.state[TOKEN_ADDRESSES]) < TOKEN_ADDRESSES_MAX
     refuse_unless(has_room, "too many peering tokens were tried at once; try again in a minute")
     for address in command.addresses:
@@ -148,13 +162,10 @@ def _apply_accept(draft: Draft, command: pb.AcceptPeer) -> str:
 
 
 def _prepare_link(draft: Draft, command: pb.InvitePeer | pb.AcceptPeer, *, dials: bool) -> PeerLink:
-    """Validates the command, and returns the PeerLink for the caller to store. Creates a missing peering."""
+    """Returns the PeerLink for the caller to store. Creates a missing peering."""
     state = draft.state
     name = command.name
     validate_peering_name(state, name)
-    rules.check_uuid("ID", command.id)
-    rules.check_meta("Meta", dict(sorted(command.meta.items())))
-    validate_addresses(command.addresses)
     link = state[PEER_LINKS].get((name,))
     if link is None:
         refuse_unless(len(state[PEERINGS]) < PEERINGS_MAX, f"there are {PEERINGS_MAX} peerings; delete one")

@@ -10,7 +10,7 @@ from ...acl.secrets import HMAC_BYTES
 from ...errors import Conflict, InvalidCommand
 from .. import limits, rules
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
@@ -101,16 +101,31 @@ def delete_join_token(stamp: Stamp, token_id: str) -> Command:
     return command
 
 
+@validates("create_join_token")
+def _validate_create(command: enrolment_pb2.CreateJoinToken) -> None:
+    validate_join_token(command.token, "")
+
+
+def validate_join_token(token: enrolment_pb2.JoinToken, coded_by: str) -> None:
+    """Raises InvalidCommand."""
+    row = _row_from_pb(token, coded_by, 0)
+    refuse_unless(_ID.fullmatch(row.id), "ID: must be 16 hexadecimal digits")
+    refuse_unless(len(row.secret_code) == HMAC_BYTES, "Secret: is missing")
+    if row.node or not (row.reusable or (row.is_for_server and coded_by)):  # a reusable one admits any name
+        rules.check_name("NodePrefix" if row.prefix else "Node", row.node)
+    refuse_unless(row.prefix or not row.reusable, "Reusable: a token for one node is used once")
+    rules.check_length("Description", row.description, limits.DESCRIPTION_CHARS_MAX)
+
+
 @handles("create_join_token")
 def _apply_create_join_token(draft: Draft, command: enrolment_pb2.CreateJoinToken) -> str:
     return put_join_token(draft, command.token, "")
 
 
 def put_join_token(draft: Draft, token: enrolment_pb2.JoinToken, coded_by: str) -> str:
-    """Validates and stores a new join token, and returns its id. Raises Conflict, InvalidCommand."""
-    fields = {name: getattr(token, name) for name in _FIELDS}
-    row = JoinToken(**fields, created_ms=draft.now_ms, coded_by=coded_by, services=tuple(token.services))
-    _validate(row, draft.now_ms)
+    """Stores a valid join token, and returns its id. Raises Conflict, InvalidCommand."""
+    row = _row_from_pb(token, coded_by, draft.now_ms)
+    _check_lifetime(row)
     if (row.id,) in draft.state[JOIN_TOKENS]:
         raise Conflict(f"join token {row.id} exists already")
     if len(draft.state[JOIN_TOKENS]) >= JOIN_TOKENS_MAX:
@@ -119,19 +134,18 @@ def put_join_token(draft: Draft, token: enrolment_pb2.JoinToken, coded_by: str) 
     return row.id
 
 
-def _validate(row: JoinToken, now_ms: int) -> None:
-    refuse_unless(_ID.fullmatch(row.id), "ID: must be 16 hexadecimal digits")
-    refuse_unless(len(row.secret_code) == HMAC_BYTES, "Secret: is missing")
-    is_for_server = row.is_for_server and row.coded_by
-    if row.node or not (row.reusable or is_for_server):  # a reusable token may admit any name
-        rules.check_name("NodePrefix" if row.prefix else "Node", row.node)
-    refuse_unless(row.prefix or not row.reusable, "Reusable: a token for one node is used once")
-    rules.check_length("Description", row.description, limits.DESCRIPTION_CHARS_MAX)
+def _row_from_pb(token: enrolment_pb2.JoinToken, coded_by: str, now_ms: int) -> JoinToken:
+    fields = {name: getattr(token, name) for name in _FIELDS}
+    return JoinToken(**fields, created_ms=now_ms, coded_by=coded_by, services=tuple(token.services))
+
+
+def _check_lifetime(row: JoinToken) -> None:
+    """It counts from the log's time, which only the handler knows."""
     longest_ms = REUSABLE_TTL_MS_MAX if row.reusable else JOIN_TOKEN_TTL_MS_MAX
-    if is_for_server:
+    if row.is_for_server and row.coded_by:
         longest_ms = SERVER_TTL_MS_MAX
     refuse_unless(
-        JOIN_TOKEN_TTL_MS_MIN <= row.expires_ms - now_ms <= longest_ms,
+        JOIN_TOKEN_TTL_MS_MIN <= row.expires_ms - row.created_ms <= longest_ms,
         f"ExpirationTTL: use 1s to {longest_ms // 3_600_000}h",
     )
 

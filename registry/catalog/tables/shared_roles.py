@@ -11,7 +11,7 @@ from ...acl import limits
 from .. import rules
 from ..acl_rules import acl_watch_keys
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
@@ -113,6 +113,16 @@ def share_roles(stamp: Stamp, consent: ShareRoles) -> Command:
     return command
 
 
+@validates("share_roles")
+def _validate_share_roles(command: ShareRoles) -> None:
+    match command.WhichOneof("subject"), command.withdraws:
+        case "policy", False:
+            is_in_range = limits.STALE_MS_MIN <= command.max_stale_ms <= limits.STALE_MS_MAX
+            refuse_unless(is_in_range, "MaxStale: use 1m to 720h")
+        case ("token", False) | (None, _):
+            rules.check_uuid("AccessorID", command.token.lower())
+
+
 @handles("share_roles")
 def _apply_share_roles(draft: Draft, command: ShareRoles) -> Generator[None, None, str]:
     state = draft.state
@@ -137,12 +147,9 @@ def _apply_share_roles(draft: Draft, command: ShareRoles) -> Generator[None, Non
             )
         case "policy", False:
             refuse_unless(get_policy(state, command.policy), f"cannot find policy {command.policy[:64]!r}")
-            is_in_range = limits.STALE_MS_MIN <= command.max_stale_ms <= limits.STALE_MS_MAX
-            refuse_unless(is_in_range, "MaxStale: use 1m to 720h")
             _void_peering_token(draft, peer)
             draft.put(ROLE_IMPORTS, RoleImport(peer, command.policy, command.max_stale_ms))
         case _:
-            rules.check_uuid("AccessorID", command.token.lower())
             refuse_unless(len(state[TOKEN_BLOCKS]) < limits.ROWS_MAX, "too many tokens are blocked")
             draft.put(TOKEN_BLOCKS, TokenBlock(peer, command.token))
     return ""
