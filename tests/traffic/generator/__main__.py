@@ -72,7 +72,8 @@ def play_seeds[Result](
 ) -> Iterator[Result | None]:
     """Yields each seed's result in order, or None if it raises."""
     cpu_s = 0.0
-    with multiprocessing.Pool(jobs, prepare_worker) as pool:
+    # A worker that is not forked lacks the functions of a package's `__main__`.
+    with multiprocessing.get_context("fork").Pool(jobs, prepare_worker) as pool:
         for result, took_s in pool.imap(partial(try_seed, play_seed), seeds):
             cpu_s += took_s
             yield result
