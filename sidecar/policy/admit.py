@@ -10,6 +10,7 @@ from ..config.admission import Admission, PathPolicy, UnderscoreAction
 from ..h2.block import Block, Head
 from ..h2.fields import request_head
 from .authorize import Verdict
+from .header_edits import without_names
 from .match import Matcher
 from .normalize import has_underscore, normalize_head, path_variants
 from .paths import AmbiguousPath
@@ -52,7 +53,7 @@ def clean_head(head: Head, names: frozenset[bytes], caller: bytes) -> Head:
     """Returns the head without the headers `names`, and with the identity `caller` unless that is empty."""
     if not names:
         return head
-    kept = tuple(field for field in head.fields if field[0] not in names)
+    kept = without_names(head.fields, names)
     return request_head((*kept, (CALLER, caller)) if caller else kept)
 
 

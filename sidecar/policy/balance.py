@@ -82,7 +82,7 @@ def build_schedule(weights: Sequence[int]) -> list[int]:
     common = gcd(*weights)
     shares = [weight // common for weight in weights]
     total = sum(shares)
-    if total > TURNS_MAX and total > len(shares):
+    if total > TURNS_MAX:
         shares = [max(1, share * TURNS_MAX // total) for share in shares]
         total = sum(shares)
     if total == len(shares):

@@ -22,7 +22,7 @@ from .balancers import HASHED, balancer_for, hash_policy_of
 from .failover import load_shares
 from .failures import policy_for_method
 from .hashing import caller_key, hash_connection, hash_request, route_hashes
-from .header_edits import make_editor
+from .header_edits import HeaderEditor
 from .instance_health import InstanceHealth
 from .match import Matcher
 from .multi_value import OnAmbiguity
@@ -161,8 +161,7 @@ def _explain_splits(rule: RouteRule, head: Head, key: int | None) -> Iterator[Ex
     total = sum(split.weight for split in splits)
     fields = rule.rewrite_prefix(head)
     for split in splits:
-        editor = make_editor(rule.route.request_headers, split.request_headers)
-        sent = editor.edit_fields(fields) if editor is not None else fields
+        sent = HeaderEditor((rule.route.request_headers, split.request_headers)).edit_fields(fields)
         yield ExplainedSplit(split.weight / total, key is not None, split.target, sent)
 
 

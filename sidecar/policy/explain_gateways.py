@@ -137,15 +137,16 @@ def explain_mesh_gateway(role: MeshGateway, destination: str) -> Json:
     ours = [route for route in routes.values() if route.destination == (peer or destination)]
     hops = sorted({(hop.address.host, hop.address.port, hop.healthy) for route in ours for hop in route.hops})
     trouble = ""
-    if peer and not ours:
-        trouble = f"there is no established peering {peer}; see `weft peering status`"
-    elif peer and not hops:
-        trouble = f"{peer} has no mesh gateway; run `weft gateway mesh` there"
-    elif not peer and role.outside is None:
+    if peer:
+        if not ours:
+            trouble = f"there is no established peering {peer}; see `weft peering status`"
+        elif not hops:
+            trouble = f"{peer} has no mesh gateway; run `weft gateway mesh` there"
+    elif role.outside is None:
         trouble = "it has no outside listener; end its maintenance, or start it with --wan-address"
     elif destination == SERVERS:
         trouble = "" if hops else "it leads to no server; set PeerThroughMeshGateways in the mesh entry"
-    elif not peer and destination not in role.exported:
+    elif destination not in role.exported:
         trouble = f"{destination} is not exported to an established peer; add it to exported-services"
     elif not hops:
         trouble = f"{destination} has no instance in the mesh; register one, or end its maintenance"

@@ -51,6 +51,10 @@ def list_outcomes(document: Json, *, hides_instances: bool) -> list[Json]:
     ]
 
 
+def live_instances(target: Json) -> list[Json]:
+    return [instance for instance in target["Instances"] if instance["Takes"]]
+
+
 def _of_request(document: Json, hides_instances: bool) -> Shares:
     gateways = (document.get(part) for part in ("Ingress", "Relay", "Export"))
     if trouble := next((part["Trouble"] for part in gateways if part and part["Trouble"]), ""):
@@ -71,7 +75,7 @@ def _of_request(document: Json, hides_instances: bool) -> Shares:
 def _of_target(document: Json, name: str, hides_instances: bool) -> Shares:
     target = document["Targets"][document["Targets"][name]["Instead"] or name]
     arrival = document["Arrivals"][name]
-    taking = [instance for instance in target["Instances"] if instance["Takes"]]
+    taking = live_instances(target)
     if not taking and hides_instances:
         reason = f"{arrival['Service']} has no available instance that your token may read"
         yield Outcome(Kind.UNKNOWN, reason), 1.0

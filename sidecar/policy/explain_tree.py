@@ -5,7 +5,7 @@ from typing import Any
 
 from weft.protocol.instance_states import Rank, State
 
-from .explain_outcomes import REFUSAL_STATUSES
+from .explain_outcomes import REFUSAL_STATUSES, live_instances
 
 Json = dict[str, Any]
 Node = tuple[str, list[Any]]  # a line, and the nodes under it
@@ -200,7 +200,7 @@ def _target_nodes(document: Json, target: Json, arrival: list[Node]) -> Iterator
     yield _instances_node(target)
     instead = target["Instead"]
     if not instead:
-        yield from arrival if _live_count(target) else [_no_instance_node(arrival)]
+        yield from arrival if live_instances(target) else [_no_instance_node(arrival)]
 
     def steps_of(name: str) -> list[Node]:
         if name == instead:
@@ -219,7 +219,7 @@ def _target_nodes(document: Json, target: Json, arrival: list[Node]) -> Iterator
         if name == instead:
             yield f"the sidecar fails over to {name}{_cite(target['From'])}", steps_of(name)
         else:
-            verb = "would" if _live_count(other) else "cannot"
+            verb = "would" if live_instances(other) else "cannot"
             yield f"the sidecar {verb} fail over to {name}", steps_of(name)
 
 
@@ -240,18 +240,12 @@ def _instances_node(target: Json) -> Node:
     rows: list[Node] = [
         (_format_instance(instance, target["ChosenByHash"]), []) for instance in target["Instances"]
     ]
-    avoided = sum(instance["Takes"] and instance["Rank"] == "avoided" for instance in target["Instances"])
-    text = f"requests go to {_live_count(target)} of {_plural(len(rows), 'instance')}"
-    if unknown := sum(
-        instance["Takes"] and not instance["Rank"] and instance.get("Unknown", False)
-        for instance in target["Instances"]
-    ):
+    live = live_instances(target)
+    avoided = sum(instance["Rank"] == "avoided" for instance in live)
+    text = f"requests go to {len(live)} of {_plural(len(rows), 'instance')}"
+    if unknown := sum(not instance["Rank"] and instance.get("Unknown", False) for instance in live):
         text += f" ({unknown} of them may be dead)"
     return f"{text}, but avoid {avoided} of those" if avoided else text, rows
-
-
-def _live_count(target: Json) -> int:
-    return sum(instance["Takes"] for instance in target["Instances"])
 
 
 _LIMITS = {
@@ -280,12 +274,10 @@ def _format_instance(instance: Json, chosen: str) -> str:
     if not instance["Takes"]:
         return f"{name} is {instance['Rank'] or 'left out'}: {instance['Out']}"
     is_chosen = chosen == instance["Instance"]
-    if not instance["Rank"] and instance.get("Unknown"):
-        what = "is chosen by hash" if is_chosen else "takes requests"
-        return f"{name} {what} only while it answers: its agent is lost"
-    if not instance["Rank"]:
-        return f"{name} is chosen by hash" if is_chosen else f"{name} takes requests"
-    return f"{name} is {'chosen by hash, and ' * is_chosen}{_format_rank(instance['CallerStates'])}"
+    if instance["Rank"]:
+        return f"{name} is {'chosen by hash, and ' * is_chosen}{_format_rank(instance['CallerStates'])}"
+    text = f"{name} is chosen by hash" if is_chosen else f"{name} takes requests"
+    return f"{text} only while it answers: its agent is lost" if instance.get("Unknown") else text
 
 
 def _format_rank(counts: dict[str, int]) -> str:

@@ -18,6 +18,7 @@ from ..h2.block import Block, Field, Head, NeverIndexed
 from ..h2.errors import StreamFault
 from ..h2.fields import request_head, trailers_head
 from .grpc_web import GRPC
+from .header_edits import without_names
 from .local_replies import Response
 from .response_filter import ResponseEdit, edit_extra
 
@@ -76,7 +77,7 @@ class Allowed(NamedTuple):
         if not (new := dict(self.target)):
             return fields
         replaced = {*new, b"host"} if b":authority" in new else new
-        return *new.items(), *(field for field in fields if field[0] not in replaced)
+        return *new.items(), *without_names(fields, replaced)
 
     def apply_to_block(self, block: Block) -> Block:
         """Returns the request with the authorisers' header edits applied to its per-request fields.
@@ -217,7 +218,7 @@ def _parse_ok_response(check: ExtAuthz, asked: Head, ok: OkHttpResponse) -> Allo
     if ok.query_parameters_to_set or ok.query_parameters_to_remove:
         target[b":path"] = _edit_query(target.get(b":path", asked.path), ok)
     removed = {header_name.lower().encode() for header_name in ok.headers_to_remove}
-    kept = _valid_headers(field for field in values.items() if field[0] not in removed)
+    kept = _valid_headers(without_names(values.items(), removed))
     verdict = make_allowed(check, kept, removed)
     response = (
         _response_edit(option, field)
@@ -274,4 +275,4 @@ def _valid_headers(fields: Iterable[Field]) -> tuple[Field, ...]:
 
     Raises StreamFault for a field that cannot be sent.
     """
-    return trailers_head(tuple(field for field in fields if field[0] not in _FIXED)).fields
+    return trailers_head(without_names(fields, _FIXED)).fields

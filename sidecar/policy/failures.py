@@ -212,10 +212,13 @@ def evaluate_response(
         return _PASS_ON
     if not is_retriable(policy, http_status, grpc_status):
         return _PASS_ON
-    wait_s = 0.0 if pushback is None else pushback_s(pushback)
+    action = Action.RETRY_AFTER_BACKOFF
+    wait_s: float | None = 0.0
+    if pushback is not None:
+        action = Action.RETRY_AFTER_PUSHBACK
+        wait_s = pushback_s(pushback)
     if wait_s is None or wait_s >= left_s or not attempt.has_budget():
         return _PASS_ON
-    action = Action.RETRY_AFTER_BACKOFF if pushback is None else Action.RETRY_AFTER_PUSHBACK
     return Decision(action, wait_s=wait_s)
 
 

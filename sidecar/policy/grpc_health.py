@@ -10,6 +10,7 @@ from weft.probing.grpc_health import MESSAGE_BYTES_MAX, PREFIX_BYTES, decompress
 from ..errors import FaultInjected
 from ..h2.block import Field
 from ..h2.errors import ErrorCode
+from .header_edits import without_names
 from .local_replies import (
     DEADLINE_EXCEEDED,
     LOCAL_REPLIES,
@@ -58,9 +59,9 @@ class Answer:
 
     def add_block(self, fields: tuple[Field, ...]) -> None:
         if any(name == b"grpc-status" for name, _ in fields):
-            self.trailers = _without(fields, b":status", b"content-type", b"content-length")
+            self.trailers = without_names(fields, (b":status", b"content-type", b"content-length"))
         elif fields[:1] == ((b":status", b"200"),):
-            self.head = _without(fields, b"content-length")
+            self.head = without_names(fields, (b"content-length",))
 
     def add_data(self, data: bytes) -> None:
         """Parses DATA into gRPC messages, and keeps the last one.
@@ -102,7 +103,3 @@ def _grade_message(framed: bytes) -> Grade:
     if is_compressed or status == "SERVING":
         return Grade.SERVING
     return Grade.NOT_SERVING if status == "NOT_SERVING" else Grade.UNKNOWN
-
-
-def _without(fields: tuple[Field, ...], *names: bytes) -> tuple[Field, ...]:
-    return tuple(field for field in fields if field[0] not in names)

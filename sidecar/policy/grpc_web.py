@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from ..h2.block import Field, Head
+from .header_edits import without_names
 
 GRPC = b"application/grpc"
 READS = frozenset((b"accept", b"content-type"))
@@ -39,7 +40,7 @@ def detect_dialect(head: Head) -> Dialect | None:
 
 
 def to_grpc_headers(fields: Iterable[Field], dialect: Dialect) -> tuple[Field, ...]:
-    kept = (field for field in fields if field[0] not in (b"content-type", b"content-length", b"te"))
+    kept = without_names(fields, (b"content-type", b"content-length", b"te"))
     return (*kept, (b"content-type", GRPC + dialect.codec), (b"te", b"trailers"))
 
 

@@ -1,8 +1,8 @@
 """Sans-IO. Header edits of a route, applied to the fields of a head."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 
-from ..config.traffic import HeaderEdits
+from ..config.traffic import Fields, HeaderEdits
 from ..h2.block import Block, Field, Head
 
 EDITED_MAX = 64  # the cache size for edited response heads; the encoder recognises a reused head
@@ -17,27 +17,23 @@ class HeaderEditor:
     def __init__(self, edits: Sequence[HeaderEdits], peer: str = "-") -> None:
         dropped: set[bytes] = set()
         put: dict[bytes, bytes] = {}
-        added: list[Field] = []
+        added: tuple[Field, ...] = ()
         for edit in edits:  # each edit applies to the result of the previous one
+            undone = set(map(str.encode, undone_by(edit)))
+            dropped |= undone
             for name in edit.remove:
-                dropped.add(name.encode())
                 put.pop(name.encode(), None)
-                added = [field for field in added if field[0] != name.encode()]
-            for name, value in edit.set:
-                dropped.add(name.encode())
-                added = [field for field in added if field[0] != name.encode()]
-                put[name.encode()] = _expand_value(value, peer)
-            added += [(name.encode(), _expand_value(value, peer)) for name, value in edit.add]
+            put.update(_expand_fields(edit.set, peer))
+            added = (*without_names(added, undone), *_expand_fields(edit.add, peer))
         self._dropped = frozenset(dropped)
         # The names of all edited headers. The decoder must put these in the head, not in the extra fields.
         self.names = self._dropped.union(name for name, _ in added)
         self._set = tuple(put.items())
-        self._added = tuple(added)
+        self._added = added
         self._edited: dict[int, tuple[Head, Head]] = {}  # id(original) -> original, edited
 
     def edit_fields(self, fields: Iterable[Field]) -> tuple[Field, ...]:
-        remaining = tuple(field for field in fields if field[0] not in self._dropped)
-        return (*remaining, *self._set, *self._added)
+        return (*without_names(fields, self._dropped), *self._set, *self._added)
 
     def edit_block(self, block: Block) -> Block:
         extra = block.extra
@@ -70,9 +66,20 @@ def make_editor(*edits: HeaderEdits, peer: str = "-") -> HeaderEditor | None:
     return HeaderEditor(edits, peer) if any(edits) else None
 
 
+def undone_by(edits: HeaderEdits) -> set[str]:
+    """Returns the names of the headers whose earlier values do not survive `edits`."""
+    return {*edits.remove, *(name for name, _ in edits.set)}
+
+
+def without_names[Text](
+    fields: Iterable[tuple[Text, Text]], names: Container[Text]
+) -> tuple[tuple[Text, Text], ...]:
+    return tuple([field for field in fields if field[0] not in names])
+
+
 def with_path(fields: tuple[Field, ...], path: bytes) -> tuple[Field, ...]:
     return tuple((b":path", path) if field[0] == b":path" else field for field in fields)
 
 
-def _expand_value(value: str, peer: str) -> bytes:
-    return value.replace(_PEER, peer).encode()
+def _expand_fields(fields: Fields, peer: str) -> list[Field]:
+    return [(name.encode(), value.replace(_PEER, peer).encode()) for name, value in fields]

@@ -84,6 +84,7 @@ def _parse_port(
     ingress: mesh_pb2.Ingress, port: mesh_pb2.Ingress.Port, snapshot: Snapshot, guards: IngressGuards
 ) -> IngressPort:
     verifies_clients = any(other_port.tls.client_roots_pem for other_port in ingress.ports)
+    own_cert_fields = CLIENT_CERT_FIELDS if verifies_clients else frozenset()
     return IngressPort(
         listen=Address(snapshot.inbound.listen.host, port.port),
         listeners=tuple(
@@ -102,14 +103,14 @@ def _parse_port(
             for other_port in ingress.ports
             if other_port.port == port.port and other_port.server_name
         ),
-        relayed=frozenset() if verifies_clients else CLIENT_CERT_FIELDS,
-        cleaned=_cleaned_headers(port, snapshot, guards, verifies_clients) if port.tcp else frozenset(),
+        relayed=CLIENT_CERT_FIELDS - own_cert_fields,
+        cleaned=_cleaned_headers(port, snapshot, guards, own_cert_fields) if port.tcp else frozenset(),
         acme_thumbprints=dict(ingress.acme_thumbprints),
     )
 
 
 def _cleaned_headers(
-    port: mesh_pb2.Ingress.Port, snapshot: Snapshot, guards: IngressGuards, verifies_clients: bool
+    port: mesh_pb2.Ingress.Port, snapshot: Snapshot, guards: IngressGuards, own_cert_fields: frozenset[bytes]
 ) -> frozenset[bytes]:
     """Returns the names of the headers to remove from HTTP that clients send through a TCP port.
 
@@ -124,7 +125,7 @@ def _cleaned_headers(
         if provider.forward_header
     }
     vouched = {name.encode() for name in names.union(*map(guards.authorizer_headers, rules))} - CREDENTIALS
-    return header_spellings(vouched.union(CLIENT_CERT_FIELDS if verifies_clients else ()))
+    return header_spellings(vouched | own_cert_fields)
 
 
 def _client_timeouts(message: mesh_pb2.Ingress.ClientTimeouts) -> ClientTimeouts:

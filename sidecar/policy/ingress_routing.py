@@ -20,7 +20,7 @@ from weft.proxy_rules.matches import TextKind
 
 from ..config.admission import Admission, ExtAuthz
 from ..config.ingress import DirectResponse, IngressListener, IngressPort, IngressRule, Inherited, Redirect
-from ..config.traffic import HeaderEdits, HttpMatch, Route, Split, Upstream
+from ..config.traffic import HeaderEdits, Route, Split, Upstream
 from ..errors import AmbiguousRequest, NoRoute, RequestRefused
 from ..h2.block import Field, Head
 from ..h2.fields import request_head
@@ -30,7 +30,7 @@ from .admit import depends_on_path
 from .decisions import RequestValues
 from .ext_authz import Allowed
 from .forwarded import Client
-from .header_edits import make_editor, with_path
+from .header_edits import make_editor, undone_by, with_path, without_names
 from .ingress_guards import authorizer_settings, evaluate_guards, hides_path, loose_matchers, pre_auth_matcher
 from .ingress_rewrites import RewriteGuards
 from .local_replies import LOCAL_REPLIES, LocalReply
@@ -85,7 +85,6 @@ class HostRule(RouteRule):
         "in_head",
         "keeps_slashes",
         "loose_matchers",
-        "match",
         "pre_auth_matcher",
     )
 
@@ -100,7 +99,6 @@ class HostRule(RouteRule):
             self.in_head |= cors.READS
         if config.grpc_web:
             self.in_head |= grpc_web.READS
-        self.match = route.match or HttpMatch()
         self.blocks_path = hides_path(config)
         self.loose_matchers = loose_matchers(self.match) if config.guards or self.blocks_path else []
         self.reads |= matcher_inputs(self.loose_matchers) | self.in_head
@@ -383,7 +381,7 @@ class IngressRouter:
             return Routed(head, rule, refusal)
         if rule.config.path_rewrite and b"?" not in head.path:
             values.check(RequestValues.drop_path)
-        fields = (*(field for field in self._rewrite_request(rule, head) if field[0] not in tokens), *claims)
+        fields = (*without_names(self._rewrite_request(rule, head), tokens), *claims)
         if rule.config.grpc_web and (dialect := grpc_web.detect_dialect(head)):
             fields = grpc_web.to_grpc_headers(fields, dialect)
         edited = [editor.edit_fields(fields) if editor else fields for editor in rule.editors]
@@ -436,7 +434,7 @@ class IngressRouter:
             _, question, query = head.path.partition(b"?")
             fields = with_path(fields, config.path_rewrite.encode() + question + query)
         if config.buffering:  # the gateway itself asks for the body
-            fields = tuple(field for field in fields if field[0] != b"expect")
+            fields = without_names(fields, (b"expect",))
         if rule.route.prefix_rewrite:
             _matched_length(rule, head)
             path = dict(fields)[b":path"]
@@ -458,8 +456,7 @@ def _with_target(head: Head, rewritten: Head) -> Head:
 
 
 def _with_authority(fields: tuple[Field, ...], authority: bytes) -> tuple[Field, ...]:
-    others = (field for field in fields if field[0] not in (b":authority", b"host"))
-    return (b":authority", authority), *others
+    return (b":authority", authority), *without_names(fields, (b":authority", b"host"))
 
 
 @lru_cache(256)
@@ -560,6 +557,7 @@ def apply_ingress_rule(upstream: Upstream, rule: Route, split: Split, vouched: f
     """Returns `upstream` with an ingress rule's name, time-outs, retries and response edits on each route.
     Removes the routes' edits of the `vouched` request headers, which only the gateway may set."""
     edits = _merge_edits(split.response_headers, rule.response_headers)
+    reserved = set(map(bytes.decode, vouched))
     routes = (
         replace(
             own,
@@ -567,11 +565,11 @@ def apply_ingress_rule(upstream: Upstream, rule: Route, split: Split, vouched: f
             timeout_s=rule.timeout_s or own.timeout_s,
             idle_s=rule.idle_s or own.idle_s,
             retry=rule.retry or own.retry,
-            request_headers=_without_headers(own.request_headers, vouched),
+            request_headers=_without_headers(own.request_headers, reserved),
             splits=tuple(
                 replace(
                     own_split,
-                    request_headers=_without_headers(own_split.request_headers, vouched),
+                    request_headers=_without_headers(own_split.request_headers, reserved),
                     response_headers=_merge_edits(own_split.response_headers, edits),
                 )
                 for own_split in own.splits
@@ -582,18 +580,18 @@ def apply_ingress_rule(upstream: Upstream, rule: Route, split: Split, vouched: f
     return replace(upstream, routes=tuple(routes))
 
 
-def _without_headers(edits: HeaderEdits, names: frozenset[bytes]) -> HeaderEdits:
+def _without_headers(edits: HeaderEdits, names: set[str]) -> HeaderEdits:
     return HeaderEdits(
-        set=tuple(field for field in edits.set if field[0].encode() not in names),
-        add=tuple(field for field in edits.add if field[0].encode() not in names),
-        remove=tuple(name for name in edits.remove if name.encode() not in names),
+        set=without_names(edits.set, names),
+        add=without_names(edits.add, names),
+        remove=tuple(name for name in edits.remove if name not in names),
     )
 
 
 def _merge_edits(first: HeaderEdits, second: HeaderEdits) -> HeaderEdits:
-    undone = {*second.remove, *(name for name, _ in second.set)}
+    undone = undone_by(second)
     return HeaderEdits(
-        set=(*(field for field in first.set if field[0] not in undone), *second.set),
-        add=(*(field for field in first.add if field[0] not in undone), *second.add),
+        set=(*without_names(first.set, undone), *second.set),
+        add=(*without_names(first.add, undone), *second.add),
         remove=first.remove + second.remove,
     )

@@ -152,9 +152,9 @@ def _compile_header_match(header: HeaderMatch, on_ambiguity: OnAmbiguity) -> Ter
 
     def holds(head: Head, _: str) -> bool:
         values = header_values(head, name)
-        if kind is TextKind.PRESENT or not values:
-            return kind is TextKind.PRESENT and bool(values) is not invert
-        return header_matches(name, kind, test, values, on_ambiguity) is not invert
+        if kind is TextKind.PRESENT:
+            return bool(values) is not invert
+        return bool(values) and header_matches(name, kind, test, values, on_ambiguity) is not invert
 
     label = f"header {header.name} {_describe(kind, header.text, header.ignore_case)}"
     if invert:
@@ -204,8 +204,8 @@ def matcher_inputs(matchers: Iterable[Matcher]) -> frozenset[bytes]:
 
 def _path_test(match: HttpMatch, on_ambiguity: OnAmbiguity) -> tuple[str, Test] | None:
     if names_grpc_call(match):
-        service = match.grpc_service or ""
-        method = match.grpc_method or ""
+        service = match.grpc_service
+        method = match.grpc_method
         return f"gRPC call is {service or '*'}/{method or '*'}", _grpc_test(service, method)
     if match.path_kind is None:
         return None
@@ -225,7 +225,7 @@ def _test_path_variants(test: Test) -> Test:
     return lambda path: any(map(test, slash_variants(path) or (path,)))
 
 
-def _grpc_test(service: str, method: str) -> Test:
+def _grpc_test(service: str | None, method: str | None) -> Test:
     def test(path: str) -> bool:
         first, slash, rest = path[1:].rpartition("/")
         return bool(slash) and (not service or first == service) and (not method or rest == method)

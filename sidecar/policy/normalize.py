@@ -5,7 +5,7 @@ from collections.abc import Container, Iterable
 from ..config.admission import PathPolicy
 from ..h2.block import Block, Field, Head, NeverIndexed
 from ..h2.fields import request_head, trailers_head
-from .header_edits import with_path
+from .header_edits import with_path, without_names
 from .paths import normalize_path, without_parameters
 
 
@@ -24,7 +24,7 @@ def path_variants(head: Head) -> tuple[Head, ...]:
 
 
 def without_fields(block: Block, names: Container[bytes]) -> Block:
-    fields = tuple(field for field in block.head.fields if field[0] not in names)
+    fields = without_names(block.head.fields, names)
     return Block(trailers_head(fields), block.extra.without(names.__contains__))
 
 

@@ -7,6 +7,7 @@ failed dial therefore only marks the instance as unreachable, until a handshake 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from enum import Enum, auto
+from math import inf
 
 from weft.kernel.backoff import exponential_delay
 
@@ -81,7 +82,7 @@ class GatewaySet:
         return ordered + [address for address in ordered if address in self._shared] * SHARED_REDIALS
 
     def is_suspect(self, address: Address, now: float) -> bool:
-        return address in self._failed_at and now < self._failed_at[address] + SUSPECT_S
+        return now < self._failed_at.get(address, -inf) + SUSPECT_S
 
     def record_failure(self, address: Address, now: float) -> None:
         if address in self.healthy:
@@ -97,7 +98,7 @@ class DirectPath:
     clusters may use the same private addresses."""
 
     verified: bool = False
-    retry_at: float = float("-inf")
+    retry_at: float = -inf
     pause_s: float = DIRECT_RETRY_S
 
     def claim_attempt(self, now: float) -> bool:

@@ -8,6 +8,7 @@ from ..h2.block import Block, Extra, Field
 from ..h2.fields import response_head
 from . import cors
 from .grpc_web import GRPC, Dialect, ResponseEncoder
+from .header_edits import without_names
 
 LENGTH = b"content-length"
 
@@ -49,7 +50,7 @@ class ResponseFilter:
                     replaced.add(name)
                     added.pop(name, None)
                 added.setdefault(name, []).append((name, value))
-        head = response_head(tuple(field for field in block.head.fields if field[0] not in replaced))
+        head = response_head(without_names(block.head.fields, replaced))
         return Block(head, edit_extra(block.extra, replaced.__contains__, chain(*added.values())))
 
     def _drops_header(self, name: bytes) -> bool:

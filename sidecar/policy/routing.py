@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from weft.proxy_rules.matches import TextKind
 
-from ..config.traffic import Route, Split
+from ..config.traffic import HttpMatch, Route, Split
 from ..h2.block import Field, Head
 from ..h2.placement import path_prefix_key
 from .hashing import to_fraction
@@ -22,11 +22,12 @@ LEAVES_PREFIX = "the rewritten path has a dot segment"
 class RouteRule:
     """A route prepared for matching. `splits` lists its weighted targets, and is never empty."""
 
-    __slots__ = ("_shares", "matcher", "reads", "route", "splits")
+    __slots__ = ("_shares", "match", "matcher", "reads", "route", "splits")
 
     def __init__(self, route: Route) -> None:
         self.route = route
-        self.matcher = Matcher(route.match)
+        self.match = route.match or HttpMatch()
+        self.matcher = Matcher(self.match)
         self.reads = self.matcher.reads
         # The rewrite also depends on the two characters after the prefix, which may be "/" or dots.
         # A path that has one of those after a slash is in the head anyway.
@@ -44,16 +45,14 @@ class RouteRule:
 
     @property
     def selects_paths(self) -> bool:
-        match = self.route.match
-        return match is not None and matches_on_path(match) and match.path != "/"
+        return matches_on_path(self.match) and self.match.path != "/"
 
     def matches_with_some_path(self, head: Head) -> bool:
         """Whether the request matches this route if conditions on path and gRPC method are ignored.
 
         If so, its sender could take the route by calling another method.
         """
-        match = self.route.match
-        any_path = match and replace(match, path_kind=None, grpc_service=None, grpc_method=None)
+        any_path = replace(self.match, path_kind=None, grpc_service=None, grpc_method=None)
         return Matcher(any_path).matches(head)
 
     def escapes_prefix(self, head: Head) -> bool:
@@ -65,13 +64,13 @@ class RouteRule:
 
     def rewrite_prefix(self, head: Head) -> tuple[Field, ...]:
         route = self.route
-        if not route.prefix_rewrite or route.match is None:
+        if not route.prefix_rewrite:
             return head.fields
-        matched = route.match.path.encode()
+        matched = self.match.path.encode()
         put = route.prefix_rewrite.encode()
-        if route.match.path_kind is TextKind.EXACT:
+        if self.match.path_kind is TextKind.EXACT:
             rest = head.path.partition(b"?")[1] + head.path.partition(b"?")[2]
-        elif route.match.path_kind is TextKind.PREFIX:
+        elif self.match.path_kind is TextKind.PREFIX:
             rest = head.path[len(matched) :]
             if put.endswith(b"/") and rest.startswith(b"/"):
                 rest = rest[1:]

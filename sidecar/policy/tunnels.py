@@ -34,6 +34,7 @@ from ..http1.decoder import Decoder
 from ..http1.encoder import encode_chunk
 from ..http1.errors import BadMessage
 from ..http1.reader import Reader
+from .header_edits import without_names
 
 LINE_BYTES_MAX = 64 * 1024  # a longer first line is judged by its beginning
 SHORT_LINES_MAX = 64  # a stream that begins with more short lines is searched, which costs less per line
@@ -374,7 +375,7 @@ class _Http2Cleaner:
         decoded = self._decoder.decode(block, is_trailers)
         head = decoded.head
         if head.plan_epoch is not self._reserved:  # the same tuple each time lets the encoder use its memo
-            kept = (field for field in head.fields if field[0] not in self._reserved)
+            kept = without_names(head.fields, self._reserved)
             head.plan = (*kept, *(() if is_trailers else self._added))
             head.plan_epoch = self._reserved
         return self._encoder.encode(cast(tuple[Field, ...], head.plan), decoded.extra)
