@@ -53,6 +53,18 @@ def test_entries_are_written_read_listed_and_deleted(weft: Weft) -> None:
     assert "no config entry" in weft("read", "service-resolver", "orders", code=1)
 
 
+@pytest.mark.parametrize("index", ["0", "1"])
+def test_modify_index_without_cas_changes_nothing(weft: Weft, dev: Dev, tmp_path: Path, index: str) -> None:
+    entry = {"Kind": "service-defaults", "Name": "guarded", "Protocol": "http"}
+    dev.ok("PUT", "/v1/config", entry)
+    file = tmp_path / "guarded.json"
+    file.write_text(json.dumps(entry | {"Protocol": "grpc"}))
+    for words in (("write", str(file)), ("delete", "service-defaults", "guarded")):
+        assert "--modify-index needs --cas" in weft(*words, "--modify-index", index, code=2)
+    assert dev.ok("GET", "/v1/config/service-defaults/guarded")["Protocol"] == "http"
+    weft("delete", "service-defaults", "guarded")
+
+
 def test_config_write_reads_entry_from_stdin(weft: Weft, monkeypatch: pytest.MonkeyPatch) -> None:
     text = io.TextIOWrapper(io.BytesIO(b'{"kind": "service-defaults", "name": "web", "protocol": "http"}'))
     monkeypatch.setattr("sys.stdin", text)
