@@ -178,3 +178,8 @@ async def test_config_write_refuses_a_jwt_requirement_without_effect(weft, dead,
 async def test_route_rule_without_jwt_on_other_path_causes_no_warning(weft):
     await weft("config", "write", route(SITE[1]))
     assert "JWT" not in await weft("config", "write", route(SITE[1], rule("/health")))
+
+
+async def test_audit_mode_warns_that_it_ends_a_default_deny(weft):
+    await weft("config", "write", default("deny"))
+    assert (await weft("intention", "audit")).count("warning: this removes the default deny") == 1

@@ -9,6 +9,7 @@ from weft.answers.intentions import Intention, LearnedIntentions, Pair
 
 from ..client import name_completion
 from ..client.api import ApiClient, TooOld, api_options
+from ..client.conditional import if_unchanged
 from ..client.rows import intention_source
 from ..client.suggestions import warn_unknown_services
 from ..folders.files import EntryFile, add_callers, entry_key, write_folder
@@ -29,7 +30,13 @@ def audit(api: ApiClient, form: str, service: str, note: str) -> None:
     are still denied. The entries of `weft intention learn` end the audit mode.
     """
     entry = {"Kind": "default-intention", "Name": service, "Action": "audit"}
-    api.call("PUT", "/v1/config", note_query(note), entry)
+    # The write comes before any read, because only a write waits for a registry that is starting.
+    if not api.write("PUT", "/v1/config", if_unchanged(None) | note_query(note), entry):
+        old = api.get(f"/v1/config/default-intention/{service}", consistent="")
+        if not api.write("PUT", "/v1/config", if_unchanged(old) | note_query(note), old | entry):
+            raise click.ClickException(
+                f"someone changed default-intention/{service} meanwhile; check it, and try again"
+            )
     warn_unknown_services(api, service, only_near=True)
     calls = "Calls" if service == "*" else f"Calls to {service}"
     show_result(form, entry, f"{calls} without an intention now pass. To list them: weft intention learn")

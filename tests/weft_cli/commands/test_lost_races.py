@@ -1,5 +1,6 @@
 """A command that reads and then writes does not undo what somebody has written in between."""
 
+import json
 from collections.abc import Iterator
 
 import pytest
@@ -71,3 +72,28 @@ def test_rollback_of_one_version_leaves_a_later_canary_alone(dev, overtaken):
     code, said = overtaken("canary rollback orders --only v2", *rivals)
     assert code == 0 and said.startswith("Nothing to roll back")
     assert dev.ok("GET", "/v1/config/service-canary/orders")["Status"]["Phase"] == "running"
+
+
+def test_audit_mode_keeps_the_meta_of_an_entry_that_came_first(dev, overtaken, tmp_path):
+    entry = {"Kind": "default-intention", "Name": "stock", "Action": "deny", "Meta": {"team": "shop"}}
+    file = tmp_path / "stock.json"
+    file.write_text(json.dumps(entry))
+    code, _ = overtaken("intention audit stock", f"config write {file}")
+    stored = dev.ok("GET", "/v1/config/default-intention/stock")
+    assert (code, stored["Action"], stored.get("Meta")) == (0, "audit", entry["Meta"])
+
+
+def test_audit_mode_keeps_a_deny_that_follows_its_read(dev, monkeypatch, capsys):
+    entry = {"Kind": "default-intention", "Name": "billing", "Action": "deny"}
+    dev.ok("PUT", "/v1/config", entry)
+    read = ApiClient.get
+
+    def read_early(api, path, **query):
+        answer = read(api, path, **query)
+        dev.ok("PUT", "/v1/config", entry | {"Meta": {"team": "shop"}})
+        return answer
+
+    monkeypatch.setattr(ApiClient, "get", read_early)
+    assert run(["intention", "audit", "billing", "--http-addr", dev.http]) == 1
+    assert "changed default-intention/billing meanwhile" in capsys.readouterr().err
+    assert dev.ok("GET", "/v1/config/default-intention/billing")["Action"] == "deny"
