@@ -68,7 +68,12 @@ def token() -> None:
     metavar="SERVICE",
     help="Allow the token to register SERVICE and to discover other services. May be repeated.",
 )
-@click.option("--ttl", default="", metavar="DURATION", help="Lifetime of the token, 1m to 24h.")
+@click.option(
+    "--ttl",
+    default="",
+    metavar="DURATION",
+    help="Lifetime of the token, 1m to 24h. With 0, or without this flag, it never expires.",
+)
 @click.option(
     "--local", is_flag=True, help="Never share the token with a peer, even if its role is exported."
 )
