@@ -3,7 +3,6 @@
 from typing import Any
 
 import click
-from click.core import ParameterSource
 
 from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, UsageError
@@ -14,7 +13,7 @@ from ..doctor.dead_ends import warn_of_dead_ends
 from ..folders.files import entry_key
 from ..options.aliases import flag_alias
 from ..options.basic import input_label, read_text_or_stdin
-from ..options.changes import modify_index_option, note_option, note_query
+from ..options.changes import cas_query, modify_index_option, note_option, note_query
 from ..views.output import prints_json, say, show, show_json, show_result, takes_format
 from . import config_check_upgrade, config_history
 
@@ -44,7 +43,7 @@ def write(api: ApiClient, form: str, files: tuple[str, ...], cas: bool, modify_i
     The command warns of a weakened guard, a setting without effect, and a route that leads nowhere.
     The files are written one by one; `weft apply` writes all or none.
     """
-    query = _cas_query(cas, modify_index)
+    query = cas_query(cas, modify_index)
     done = []
     for file, entry in [(file, _read_entry(file)) for file in files]:  # parse all before the first write
         try:
@@ -137,22 +136,13 @@ def _fetch_all_entries(api: ApiClient, query: dict[str, str]) -> list[dict[str, 
 @takes_format
 def delete(api: ApiClient, form: str, kind: str, name: str, cas: bool, modify_index: int, note: str) -> None:
     """Delete the entry NAME of a KIND, such as service-router."""
-    query = _cas_query(cas, modify_index)
+    query = cas_query(cas, modify_index)
     _fetch_entry(api, kind, name)
     deleted = api.write("DELETE", f"/v1/config/{kind}/{name}", query | note_query(note))
     if deleted is False:
         raise click.ClickException(f"{kind}/{name} does not match modify index {modify_index}: read it again")
     show_result(form, {"Kind": kind, "Name": name}, f"Config entry deleted: {kind}/{name}")
     confirm_enforced(api, loss_by_entries([(kind, name)]))
-
-
-def _cas_query(cas: bool, modify_index: int) -> dict[str, str]:
-    """Raises UsageError for an index without --cas, because the write would have no condition."""
-    if cas:
-        return {"cas": str(modify_index)}
-    if click.get_current_context().get_parameter_source("modify_index") is ParameterSource.COMMANDLINE:
-        raise click.UsageError("--modify-index needs --cas")
-    return {}
 
 
 def _fetch_entry(api: ApiClient, kind: str, name: str) -> Any:

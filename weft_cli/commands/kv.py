@@ -13,7 +13,7 @@ from ..client import kv_import
 from ..client.api import ApiClient, ApiError, api_options
 from ..options.aliases import command_alias
 from ..options.basic import input_label, read_file_or_stdin
-from ..options.changes import modify_index_option
+from ..options.changes import cas_query, modify_index_option
 from ..views.output import (
     prints_json,
     say,
@@ -98,9 +98,9 @@ def put(
         raise click.UsageError("--acquire and --release need --session")
     if data is None and not (acquire or release) and _has_value(api, key):
         raise click.ClickException(f"DATA is missing, and {key} has a value; to empty it, pass ''")
-    query = {"flags": str(flags)} if flags else {}
-    if cas:
-        query["cas"] = str(modify_index)
+    query = cas_query(cas, modify_index)
+    if flags:
+        query["flags"] = str(flags)
     if acquire:
         query["acquire"] = session
     if release:
@@ -146,7 +146,7 @@ def delete(
         raise click.UsageError("--cas needs --modify-index; see it with: weft kv get --detailed KEY")
     if cas and recurse:
         raise click.UsageError("--cas works on one key only; omit --recurse")
-    query = {"recurse": ""} if recurse else {"cas": str(modify_index)} if cas else {}
+    query = cas_query(cas, modify_index) | ({"recurse": ""} if recurse else {})
     if not api.call("DELETE", _path(key), query):
         raise click.ClickException(f"{key} does not match modify index {modify_index}: read it again")
     what = "keys with prefix" if recurse else "key"

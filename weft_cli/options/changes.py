@@ -4,6 +4,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 from click.decorators import FC
 
 from weft.protocol.change_risks import Risk
@@ -19,6 +20,15 @@ force_option = click.option("--force", is_flag=True, help="Replace files that di
 
 def note_query(note: str) -> dict[str, str]:
     return {"note": note} if note else {}
+
+
+def cas_query(cas: bool, modify_index: int | None) -> dict[str, str]:
+    """Raises UsageError for an index without --cas, because the write would have no condition."""
+    if cas:
+        return {"cas": str(modify_index)}
+    if click.get_current_context().get_parameter_source("modify_index") is ParameterSource.COMMANDLINE:
+        raise click.UsageError("--modify-index needs --cas")
+    return {}
 
 
 def folder_options(command: FC) -> FC:

@@ -103,7 +103,8 @@ def _parse_expiry(text: str) -> tuple[int, int]:
     if not text or text.startswith("0001-01-01"):  # Go's zero time
         return 0, 0
     with suppress(ValueError):
-        return parse_rfc3339_ms(text)
+        expires_ms, zone_s = parse_rfc3339_ms(text)
+        return max(1, expires_ms), zone_s  # 0 would mean never
     raise Undecodable("ExpirationTime must be a time such as 2026-01-31T12:00:00Z, with its zone")
 
 
@@ -132,12 +133,13 @@ def to_auth_method(body: AuthMethodBody) -> AuthMethod:
     config = orjson.dumps(normalize_config(body.get("Config", {})), option=orjson.OPT_SORT_KEYS)
     if len(config) > CONFIG_BYTES_MAX:
         raise BadRequest(f"Config: is over {CONFIG_BYTES_MAX} bytes")
+    ttl_s = seconds(body.get("MaxTokenTTL"))
     return AuthMethod(
         name=body["Name"],
         type=body["Type"],
         display_name=body["DisplayName"],
         description=body["Description"],
-        max_token_ttl_ms=round(seconds(body.get("MaxTokenTTL")) * 1000),
+        max_token_ttl_ms=max(1, round(ttl_s * 1000)) if ttl_s else 0,  # 0 would mean no end
         token_locality=body["TokenLocality"],
         config_json=config,
         has_default_ttl=not body.get("MaxTokenTTL"),

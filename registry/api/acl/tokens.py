@@ -19,6 +19,7 @@ from ...catalog.tables.acl_tokens import (
     ANONYMOUS_ACCESSOR,
     ANONYMOUS_SECRET,
     TOKENS,
+    TOKENS_BY_CODE,
     Token,
     bootstrap_acl,
     bootstrapped_at,
@@ -184,9 +185,22 @@ async def create(call: Call, body: bodies.TokenBody) -> Reply:
         raise BadRequest("AuthMethod: must be empty; only a login sets it")
     if not row.accessor_id:
         row = replace(row, accessor_id=generate_id(call))
+    if get_token(latest_state(call), row.accessor_id):
+        raise Conflict(f"AccessorID: token {row.accessor_id} exists already")
     row, secret = _encrypt_secret(call, row, body["SecretID"])
+    _refuse_public_secret(call, row.accessor_id, secret)
     await store(call, row, Mode.CREATE)
     return call.json(_render_token(call, row.accessor_id, secret))
+
+
+def _refuse_public_secret(call: Call, accessor: str, secret: str) -> None:
+    """Lists and logs show accessors, so none may be a secret. Raises BadRequest."""
+    state = latest_state(call)
+    if secret == accessor or get_token(state, secret):
+        raise BadRequest("SecretID: is a token's AccessorID, which is public; use another secret")
+    codes = require_acls(call).secret_box(state).lookup_hmacs(accessor)
+    if any((code,) in state[TOKENS_BY_CODE] for code in codes):
+        raise BadRequest("AccessorID: is a token's SecretID, and would publish it; use another id")
 
 
 @ROUTES.add("GET /v1/acl/token/{accessor}", ACL_READ, answers.Token, ACCESSOR, _EXPANDED, blocking)
@@ -240,7 +254,7 @@ def _imported_token_reply(call: Call, row: Imported, secret: str) -> Reply:
 async def update(call: Call, body: bodies.TokenBody) -> Reply:
     """Update a token.
 
-    Its ids, its auth method, its expiry and `Local` cannot change.
+    Its ids, its auth method, its expiry and `Local` cannot change. An unknown token gets 403, as in Consul.
     """
     accessor = call.require_name("Missing token AccessorID")
     old = _require_token(call, accessor)

@@ -77,6 +77,9 @@ def test_failed_cas_exits_with_error(weft: Weft) -> None:
     weft("put", "cas", "2", "--cas", "--modify-index", index)
     assert "does not match modify index" in weft("delete", "cas", "--cas", "--modify-index", index, code=1)
     assert "needs --modify-index" in weft("delete", "cas", "--cas", code=2)
+    for words in ("put", "cas", "3"), ("delete", "cas"):
+        assert "--modify-index needs --cas" in weft(*words, "--modify-index", index, code=2)
+    assert weft("get", "cas") == "2\n"
 
 
 def test_put_reads_value_from_stdin(weft: Weft, monkeypatch: pytest.MonkeyPatch) -> None:
