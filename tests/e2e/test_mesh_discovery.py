@@ -374,6 +374,15 @@ def test_several_registrations_keep_their_ports_and_end_with_the_instance(dev, t
                 assert ask(caller.view, f"/v1/agent/check/pass/service:{name}", b"").status == 200
             eventually(lambda: passing() == both, "both pass")
             assert not has_instance_outside(Registration(ApiClient(dev.http), Instance("duo", "duo")))
+            for address, enable, is_passing in (
+                (caller.view, True, False),
+                (caller.view, False, True),
+                (dev.http, True, False),
+                (caller.view, False, False),  # the operator's stays
+                (dev.http, False, True),
+            ):
+                assert ask(address, f"/v1/agent/service/maintenance/grpc?enable={enable}", b"").status == 200
+                assert (ports["grpc"] in passing()) == is_passing and ports["http"] in passing()
         assert not dev.ok("GET", "/v1/catalog/service/duo")
         with caller.running():
             eventually(lambda: passing() == both, "both are restored")
@@ -393,7 +402,7 @@ def test_check_and_maintenance_belong_to_whoever_made_them(dev, tmp_path):
     with caller.running():
         put(REGISTER, own)
         put("/v1/agent/service/maintenance/x?enable=true")
-        assert names() == {"service:x", "service:spring:maintenance"}
+        assert names() == {"service:x", "service:x:maintenance"}
         dev.ok("PUT", "/v1/agent/check/register", {"Name": "disk", "ServiceID": "spring", "TTL": "1h"})
         dev.ok("PUT", "/v1/agent/service/maintenance/spring?enable=true")
         operators = {"disk", "_service_maintenance:spring"}

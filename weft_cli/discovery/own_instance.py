@@ -78,9 +78,8 @@ class OwnInstance:
         if request.method == "PUT" and route == DEREGISTER:
             return await self._in_turn(self._deregister(request, asked))
         is_valid = request.query.get("enable", "").lower() in (*_TRUE, *_FALSE)
-        is_instance = found is self._supervised.registered
-        if request.method == "PUT" and route == MAINTENANCE and is_valid and is_instance:
-            return await self._in_turn(self._set_maintenance(request))
+        if request.method == "PUT" and route == MAINTENANCE and is_valid:
+            return await self._in_turn(self._set_maintenance(request, asked))
         return await self._forward(request, route + self._row_id(found), body)
 
     async def _list(self, request: web.BaseRequest) -> Answer:
@@ -153,15 +152,17 @@ class OwnInstance:
             return _DONE
         return await self._add_check(request, owner, check)
 
-    async def _set_maintenance(self, request: web.BaseRequest) -> Answer:
-        """The instance's one maintenance is for operators and drains, so the application gets a check."""
+    async def _set_maintenance(self, request: web.BaseRequest, asked: str) -> Answer | None:
+        """A row's one maintenance is for operators and drains, so the application gets a check."""
         own = self._supervised.own
-        registered = self._supervised.registered
+        owner = self._find(asked)
+        if owner is None:
+            return None
         if request.query["enable"].lower() in _TRUE:
-            check = registration.maintenance_check(own, request.query.get("reason", ""))
-            return await self._add_check(request, registered, check)
-        if own.maintenance_check_id in registered.checks:
-            answer = await self._deregister_check(request, own.maintenance_check_id)
+            check = registration.maintenance_check(own, owner, request.query.get("reason", ""))
+            return await self._add_check(request, owner, check)
+        if own.maintenance_check_id(owner) in owner.checks:
+            answer = await self._deregister_check(request, own.maintenance_check_id(owner))
             return _DONE if answer.status == NOT_FOUND else answer
         return _DONE
 

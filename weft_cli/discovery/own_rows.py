@@ -33,11 +33,12 @@ def with_registration(
         is_alike = is_new_run or (old.tags, old.meta) == (wanted.tags, wanted.meta)
         return old.id == wanted.id or (old.port == wanted.port and is_alike)
 
+    if is_new_run:  # only the first registration of a run knows that, so it ends the maintenance of all
+        before = before.without_checks(tuple(map(own.maintenance_check_id, (before, *before.further))))
     has_left = own.left_check_id in before.checks
     same = before.find(wanted.id)
     if same and not replaces_checks and not (same is before and has_left):
-        ended = (own.maintenance_check_id,) if is_new_run else ()
-        wanted = replace(wanted, checks=same.without_checks(ended).checks | wanted.checks)
+        wanted = replace(wanted, checks=same.checks | wanted.checks)
     further = [row for row in before.further if not is_replaced(row)]
     stays = bool(before.id) and not (has_left or is_replaced(before))
     if wanted.port != own.port and (stays or wanted.port in own.ports):

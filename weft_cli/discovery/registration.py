@@ -47,9 +47,9 @@ class Own(NamedTuple):
     def left_check_id(self) -> str:
         return f"service:{self.id}:deregistered"
 
-    @property
-    def maintenance_check_id(self) -> str:
-        return f"service:{self.id}:maintenance"
+    def maintenance_check_id(self, owner: Registered) -> str:
+        """It has the application's id, because a registration may move to another row."""
+        return f"service:{owner.id or self.id}:maintenance"
 
     def row_id_for(self, asked: str) -> str:
         """The id of a further registration's row, which must not replace the instance or its sidecar."""
@@ -161,9 +161,10 @@ def left_check(own: Own) -> Fields:
     return {"checkid": own.left_check_id, "serviceid": own.id, "name": LEFT, "ttl": "720h"}
 
 
-def maintenance_check(own: Own, reason: str) -> Fields:
-    """A check that keeps calls away from an application that has put itself into maintenance."""
-    return left_check(own) | {"checkid": own.maintenance_check_id, "name": MAINTENANCE, "notes": reason}
+def maintenance_check(own: Own, owner: Registered, reason: str) -> Fields:
+    """A check that keeps calls away from a registration that the application has put into maintenance."""
+    check_id = own.maintenance_check_id(owner)
+    return left_check(own) | {"checkid": check_id, "name": MAINTENANCE, "notes": reason}
 
 
 def lasting_checks(registered: Registered, statuses: Mapping[str, str]) -> tuple[Fields, ...]:

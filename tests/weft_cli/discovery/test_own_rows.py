@@ -61,13 +61,15 @@ def test_further_registrations_are_bounded():
 
 
 @pytest.mark.parametrize("is_new_run", [False, True])
-def test_maintenance_ends_with_the_run_that_began_it(is_new_run):
-    before = after("a:80")
-    before = own_rows.with_check(before, before, registration.maintenance_check(OWN, ""))
+@pytest.mark.parametrize("resting", ["a", "b"])
+def test_maintenance_ends_with_the_run_that_began_it(resting, is_new_run):
+    before = after("a:80 b:90")
+    owner = before.find(resting)
+    before = own_rows.with_check(before, owner, registration.maintenance_check(OWN, owner, ""))
     again = own_rows.with_registration(
         before, read(ID="a", Port=80), OWN, replaces_checks=False, is_new_run=is_new_run
     )
-    assert (OWN.maintenance_check_id in again.checks) != is_new_run
+    assert (OWN.maintenance_check_id(owner) in again.check_ids) != is_new_run
 
 
 def test_further_row_never_replaces_the_instance():
