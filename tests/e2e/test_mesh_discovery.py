@@ -406,7 +406,13 @@ def test_check_and_maintenance_belong_to_whoever_made_them(dev, tmp_path):
         dev.ok("PUT", "/v1/agent/check/register", {"Name": "disk", "ServiceID": "spring", "TTL": "1h"})
         dev.ok("PUT", "/v1/agent/service/maintenance/spring?enable=true")
         operators = {"disk", "_service_maintenance:spring"}
+        assert ask(caller.view, "/v1/agent/service/x").json["ID"] == "x"
+        assert [*ask(caller.view, "/v1/agent/services?filter=ID==x").json] == ["x"]
+        health = json.loads(ask(caller.view, "/v1/agent/health/service/id/x").body)
+        assert {health["Service"]["ID"], *(check["ServiceID"] for check in health["Checks"])} == {"x"}
+        assert ask(caller.view, "/v1/agent/health/service/id/x?format=text").body == b"maintenance"
         put("/v1/agent/service/deregister/x")
+        assert ask(caller.view, "/v1/agent/service/x").status == 404
         put(f"{REGISTER}?replace-existing-checks=true", own)
         put("/v1/agent/service/maintenance/x?enable=false")
         assert names() == {"service:x", *operators}

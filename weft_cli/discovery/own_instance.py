@@ -5,7 +5,7 @@ Only what the application has made is ever removed for it: an operator's checks 
 """
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 import orjson
@@ -80,15 +80,26 @@ class OwnInstance:
         is_valid = request.query.get("enable", "").lower() in (*_TRUE, *_FALSE)
         if request.method == "PUT" and route == MAINTENANCE and is_valid:
             return await self._in_turn(self._set_maintenance(request, asked))
-        return await self._forward(request, route + self._row_id(found), body)
+        answer = await self._forward(request, route + self._row_id(found), body)
+        return self._renamed(answer, own_rows.with_own_id) if asked == found.id else answer
 
     async def _list(self, request: web.BaseRequest) -> Answer:
-        answer = await self._forward(request, request.path, b"")
-        if not answer.is_ok:
+        own = self._supervised.own
+        registered = self._supervised.registered
+        query = (
+            (key, own_rows.with_row_ids(value, registered, own) if key == "filter" else value)
+            for key, value in request.query.items()
+        )
+        answer = await self._relay.ask(Sender.of(request), "GET", request.path, query)
+        return self._renamed(answer, own_rows.with_own_ids) if answer.is_ok else answer
+
+    def _renamed(self, answer: Answer, rename: Callable[[Any, Registered, registration.Own], Any]) -> Answer:
+        try:
+            shown = orjson.loads(answer.body)
+        except orjson.JSONDecodeError:  # a refusal, or a status as text
             return answer
-        listed = orjson.loads(answer.body)
-        renamed = own_rows.with_own_ids(listed, self._supervised.registered, self._supervised.own)
-        return answer if renamed == listed else answer._replace(body=orjson.dumps(renamed))
+        renamed = rename(shown, self._supervised.registered, self._supervised.own)
+        return answer if renamed == shown else answer._replace(body=orjson.dumps(renamed))
 
     async def _in_turn(self, change: Coroutine[Any, Any, Answer | None]) -> Answer | None:
         try:
@@ -99,8 +110,13 @@ class OwnInstance:
             change.close()
 
     def _find(self, asked: object) -> Registered | None:
+        """An id that the application has deregistered is unknown, so that it registers again."""
+        own = self._supervised.own
         registered = self._supervised.registered
-        return registered.find(asked) or (registered if asked == self._supervised.own.id else None)
+        found = registered.find(asked)
+        if found and own.left_check_id not in found.checks:
+            return found
+        return registered if asked == own.id else None
 
     def _row_id(self, found: Registered) -> str:
         own = self._supervised.own

@@ -4,6 +4,7 @@ The instance's row has the default port, so it stands for the newest registratio
 one is a row without a sidecar, at the instance's address. The view leads from it to the instance's sidecar.
 """
 
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -19,6 +20,8 @@ from .state import Registered
 FURTHER_MAX = 32  # beyond it the oldest goes, which is of an earlier run that did not deregister
 NOTES_CHARS_MAX = 4096  # the catalog's limit
 _NOTES = "The application has registered these checks: "
+_QUOTED = r'"(?:[^"\\]|\\.)*"|`[^`]*`'
+_ID_TEST = re.compile(rf"{_QUOTED}|(?<![\w.])((?:Service)?ID\s*[=!]=\s*)({_QUOTED}|[^\s()]+)")
 
 
 def with_registration(
@@ -89,17 +92,29 @@ def further_definition(
 
 def with_own_ids(listed: Mapping[str, Fields], registered: Registered, own: Own) -> dict[str, Fields]:
     """Returns the agent's services or checks, with the ids that the application has given to its rows."""
-    ids = {own.row_id_for(further.id): further.id for further in registered.further}
-    if registered.id and own.left_check_id not in registered.checks:
-        ids[own.id] = registered.id
-    result = dict(listed)
-    for key, entry in listed.items():
-        if entry.get("ServiceID") in ids:
-            result[key] = entry | {"ServiceID": ids[entry["ServiceID"]]}
-        elif entry.get("ID") in ids:
-            del result[key]
-            result[ids[key]] = entry | {"ID": ids[key]}
-    return result
+    ids = _own_ids(registered, own)
+    others = {key: _renamed(entry, ids) for key, entry in listed.items() if entry.get("ID") not in ids}
+    return others | {ids[key]: _renamed(entry, ids) for key, entry in listed.items() if key not in others}
+
+
+def with_own_id(shown: Fields, registered: Registered, own: Own) -> Fields:
+    """Returns one of the agent's services, or its health, with the id that the application gave it."""
+    ids = _own_ids(registered, own)
+    if not isinstance(shown.get("Service"), dict):
+        return _renamed(shown, ids)
+    checks = [_renamed(check, ids) for check in shown["Checks"]]
+    return shown | {"Service": _renamed(shown["Service"], ids), "Checks": checks}
+
+
+def with_row_ids(expression: str, registered: Registered, own: Own) -> str:
+    """Returns a filter that has the id of a row wherever it compares an id with one of the application's."""
+    row_ids = {own_id: row_id for row_id, own_id in _own_ids(registered, own).items()}
+
+    def translated(match: re.Match[str]) -> str:
+        row_id = row_ids.get((match[2] or "").strip('"`'))
+        return match[1] + orjson.dumps(row_id).decode() if row_id else match[0]
+
+    return _ID_TEST.sub(translated, expression)
 
 
 def notes_on(registered: Registered) -> str:
@@ -127,6 +142,18 @@ def leftovers(
         [key for key in of_instance if key in noted and key not in registered.checks],
         [row_id for row_id in rows if row_id not in kept],
     )
+
+
+def _own_ids(registered: Registered, own: Own) -> dict[str, str]:
+    """Returns the ids that the application has registered, by those of their rows."""
+    ids = {own.row_id_for(further.id): further.id for further in registered.further}
+    if registered.id and own.left_check_id not in registered.checks:
+        ids[own.id] = registered.id
+    return ids
+
+
+def _renamed(entry: Fields, ids: Mapping[str, str]) -> Fields:
+    return entry | {key: ids[entry[key]] for key in ("ID", "ServiceID") if entry.get(key) in ids}
 
 
 def _alias_name(own: Own) -> str:

@@ -101,3 +101,15 @@ def test_agents_lists_show_the_applications_id_while_it_is_registered(steps, sho
 
     for listed, expected in zip(shown_as(OWN.id), shown_as(shown), strict=True):
         assert own_rows.with_own_ids(listed, after(steps), OWN) == expected
+
+
+@pytest.mark.parametrize(
+    ("given", "sent"),
+    [
+        ('ID == "a"', 'ID == "web-80"'),
+        ("(ServiceID!=a) or ServiceID == `a`", '(ServiceID!="web-80") or ServiceID == "web-80"'),
+        ('ID == "ab" or CheckID == "a" or Meta.ID == "a" or Notes == "\\" ID == a "', None),
+    ],
+)
+def test_filter_of_the_agents_lists_takes_the_applications_id(given, sent):
+    assert own_rows.with_row_ids(given, after("a:80"), OWN) == (sent or given)
