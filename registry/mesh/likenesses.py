@@ -2,7 +2,7 @@
 
 import zlib
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.rows import likeness_of
@@ -16,9 +16,17 @@ def filter_digest_of(subset: Subset) -> int:
 
 
 def with_likenesses(
-    endpoints: pb.Endpoints, rows: Iterable[Service], *, has_stand_ins: bool, filter_digest: int
+    endpoints: pb.Endpoints,
+    rows: Iterable[Service],
+    is_critical: Callable[[Service], bool],
+    *,
+    has_stand_ins: bool,
+    filter_digest: int,
 ) -> pb.Resource:
-    """Returns a copy of `endpoints`. `rows` are the service's instances and their sidecars."""
+    """Returns a copy of `endpoints`. `rows` are the service's instances and their sidecars.
+
+    An endpoint has the health of its instance's own row. So a further row that is critical lends no likeness.
+    """
     copy = pb.Resource(endpoints=endpoints)
     copy.endpoints.has_stand_ins = has_stand_ins
     copy.endpoints.filter_digest = filter_digest
@@ -29,7 +37,8 @@ def with_likenesses(
     for endpoint in copy.endpoints.endpoints:
         node = endpoint.instance_key.split("/", 2)[1]
         own = _rows_of_instance(by_node[node], endpoint.service_id)
-        endpoint.likenesses[:] = sorted(set(map(likeness_of_row, own)))
+        offered = (row for row in own if row.id == endpoint.service_id or not is_critical(row))
+        endpoint.likenesses[:] = sorted(set(map(likeness_of_row, offered)))
     return copy
 
 

@@ -16,7 +16,7 @@ from weft.proxy_rules.budget import IMPORTS_BUDGET, PROXY_BUDGET
 from weft.proxy_rules.targets import EJECTION_OFF
 
 from ..catalog.state import Cluster, State, WatchKey
-from ..catalog.tables.checks import CHECKS_BY_SERVICE
+from ..catalog.tables.checks import CHECKS_BY_SERVICE, CRITICAL, checks_of, worst_status
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry
 from ..catalog.tables.imported_services import IMPORTED_SERVICES, watch_imported
 from ..catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, WILDCARD, watch_intention_destination
@@ -28,6 +28,7 @@ from ..catalog.tables.services import (
     SERVICES_BY_NAME,
     SERVICES_WITH_PORTS,
     Proxy,
+    Service,
     Upstream,
     bind_address,
     service_from_pb,
@@ -153,11 +154,14 @@ class OutboundCompiler:
         if has_stand_ins is None:
             return self._filter_by_port(whole, port), size_bytes
 
+        def is_critical(row: Service) -> bool:
+            return worst_status(checks_of(state, row)) == CRITICAL
+
         def make() -> pb.Resource:
             rows = state[SERVICES_BY_NAME].prefix((service,))
             listed = self._filter_by_port(whole, port).endpoints
             return with_likenesses(
-                listed, rows, has_stand_ins=has_stand_ins, filter_digest=filter_digest_of(subset)
+                listed, rows, is_critical, has_stand_ins=has_stand_ins, filter_digest=filter_digest_of(subset)
             )
 
         of = ("rows", subset, has_stand_ins)
@@ -226,9 +230,18 @@ class OutboundCompiler:
         def make() -> pb.Resource:
             instances = stored.decode().instances if stored else ()
             rows = (service_from_pb(instance.service) for instance in instances)
+            critical = {
+                (instance.service.node, instance.service.id)
+                for instance in instances
+                if any(check.status == CRITICAL for check in instance.checks)
+            }
             told = remote.export.endpoints if remote.export else pb.Endpoints()
             return with_likenesses(
-                imported.endpoints, rows, has_stand_ins=told.has_stand_ins, filter_digest=told.filter_digest
+                imported.endpoints,
+                rows,
+                lambda row: (row.node, row.id) in critical,
+                has_stand_ins=told.has_stand_ins,
+                filter_digest=told.filter_digest,
             )
 
         return self._memo.resource(imported.name, "rows", (imported, stored), make)

@@ -4,11 +4,12 @@ from dataclasses import replace
 
 import pytest
 
+from registry.catalog.cross_table.registrations import register
 from registry.catalog.named_ports import NamedPort
 from registry.catalog.tables.services import INGRESS_GATEWAY, TaggedAddress
 from sidecar.config.dialled_rows import dialled_row
 from tests.registry.push.caught_addresses import Site
-from tests.support.control_plane.catalog import proxy, server, service
+from tests.support.control_plane.catalog import check, node, proxy, server, service, stamp
 from tests.support.control_plane.proxy_world import put
 from weft.protocol.rows import Row, likeness_of
 
@@ -42,6 +43,18 @@ def test_a_further_row_gives_its_port_its_own_likeness(site):
     site.put(1, service("further", "orders", port=9090, tags=("grpc",)))
     assert dial(site, "orders:admin", "10.1.0.1", 9090).likeness == likeness_of(["grpc"], {})
     assert dial(site, "orders", "10.1.0.1", 8080).likeness == likeness_of(["http"], {})
+
+
+@pytest.mark.parametrize(("status", "is_offered"), [("warning", True), ("critical", False)])
+def test_a_further_row_stands_in_only_while_it_is_not_critical(site, status, is_offered):
+    site.add(1, ports=PORTS, tags=("http",))
+    site.put(1, service("further", "orders", port=9090, tags=("grpc",)))
+    admin = check("admin", "further", status, on="vm1")
+    site.world.do(register(stamp(), node("vm1", address="10.1.0.1"), checks=[admin]))
+    snapshot = site.snapshot()
+    (instance,) = snapshot.targets[snapshot.upstreams["orders:admin"].default_target].instances
+    assert likeness_of(["http"], {}) in instance.likenesses
+    assert (likeness_of(["grpc"], {}) in instance.likenesses) is is_offered
 
 
 def test_virtual_and_explicitly_caught_addresses_name_no_row(site):
