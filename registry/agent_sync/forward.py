@@ -16,18 +16,17 @@ from weft.host import linux
 from weft.kernel.codes import Code
 from weft.kernel.errors import UsageError
 
-from ..api.acl.context import DEFAULT_TOKEN_HEADER
+from ..api import server_paths
 from ..api.http.audit import SYNC
 from ..api.http.body import read_body
 from ..api.http.errors import BodyTooLarge, NotFound, ValueTooLarge
 from ..api.http.origin import FORWARDED_FOR, forwarded_for_value
 from ..api.http.query import Query
-from ..api.http.route import Requires
 from ..api.link_frames import PART_BYTES
-from ..api.routes import ROUTES, WITHOUT_V1, RouteTable
+from ..api.route_table import WITHOUT_V1, Paths
 from ..cluster.forward import FORWARDED
 from ..errors import OutcomeUnknown
-from ..identity.management import extract_token, token_header
+from ..identity.management import DEFAULT_TOKEN_HEADER, extract_token, token_header
 from .cached_reads import CachedReads, parse_cache_control
 from .exchange import REQUEST_TIMEOUT_S, BodyStream, OpenResponse, ServerRequest
 from .headers import HOP_BY_HOP, strip_hop_by_hop
@@ -47,9 +46,7 @@ STRIPPED_HEADERS = HOP_BY_HOP.union(
 )
 """Request headers that the agent sets or drops. The agent has already checked `Origin`."""
 
-CATALOG_READS = RouteTable(
-    tuple(route for route in ROUTES if route.method == "GET" and route.needs is Requires.STATE)
-)
+CATALOG_READS = Paths(server_paths.CATALOG_READS)
 """The routes that read the catalog. Their responses depend only on the request and the servers' state, so
 clients with identical requests can share one response."""
 
@@ -100,7 +97,7 @@ class Forwarder:
         if secret and not token and path.startswith("/v1/acl/"):
             # Mark the token as the agent's default, so that the server does not reveal or revoke it.
             headers[DEFAULT_TOKEN_HEADER] = "1"
-        is_read = method == "GET" and whole is None and CATALOG_READS.has_path(path)
+        is_read = method == "GET" and whole is None and path in CATALOG_READS
         outgoing = ServerRequest(
             method,
             sent,

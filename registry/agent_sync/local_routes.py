@@ -14,13 +14,12 @@ from weft.protocol.supervised import DRAIN_REASON
 from weft.protocol.warning_header import WARNINGS, warning_header
 
 from ..api.agent.common_parameters import ENABLE, REASON
-from ..api.agent.membership import JOIN_PATH, require_member
+from ..api.agent.membership import JOIN_PATH, SERVER_ROUTES, require_member
 from ..api.agent.routes import LOCAL_ROUTES
 from ..api.http.handling import Call, CallHandler
 from ..api.http.permission import PER_ROW
 from ..api.http.respond import Reply
 from ..api.http.route import Route, get_route
-from ..api.routes import ROUTES
 from .errors import ServerRefused
 from .events import PATH as EVENTS_PATH
 from .events import LocalEvents
@@ -36,7 +35,9 @@ UNCONFIRMED = "the servers have not confirmed the change, so callers may not kno
 def local_routes(
     servers: ServerClient, node: OwnNode, reserve: Reserve, is_cut_off: Callable[[], bool]
 ) -> tuple[Route, ...]:
-    join = [replace(route, handler=partial(_join, servers)) for route in ROUTES if route.path == JOIN_PATH]
+    join = [
+        replace(route, handler=partial(_join, servers)) for route in SERVER_ROUTES if route.path == JOIN_PATH
+    ]
     own = [
         _with_warnings(route, node, reserve, is_cut_off)
         if route.method == "PUT" and not route.is_repeated

@@ -5,13 +5,13 @@ import posixpath
 from yarl import URL
 
 from .http.respond import Reply
-from .routes import ROUTES, RouteTable
+from .route_table import Paths
+from .server_paths import CATALOG_READS, OTHERS
 
-_TABLE = RouteTable(ROUTES)
+_DECLARED = (*CATALOG_READS, *OTHERS)
+_PATHS = Paths(_DECLARED)
 _WITHOUT_SLASH = frozenset(
-    parent
-    for route in ROUTES
-    if (parent := route.path.partition("/:")[0]) != route.path and not _TABLE.has_path(parent)
+    parent for path in _DECLARED if (parent := path.partition("/:")[0]) != path and parent not in _PATHS
 )
 
 
@@ -19,12 +19,12 @@ def redirect(url: URL) -> Reply | None:
     """Returns a 301 to the canonical form of a path such as `/v1/kv` or `//v1/status/leader`. Returns None if
     no redirect applies, for example if the path already matches a route."""
     path = url.raw_path
-    if not (path in _WITHOUT_SLASH or "//" in path or "/." in path) or _TABLE.has_path(path):
+    if not (path in _WITHOUT_SLASH or "//" in path or "/." in path) or path in _PATHS:
         return None
     clean = posixpath.normpath("/" + path.lstrip("/"))
     if clean != "/" and (path.endswith("/") or clean in _WITHOUT_SLASH):
         clean += "/"
-    if not (_TABLE.has_path(clean) or clean.startswith("/v1/")):
+    if not (clean in _PATHS or clean.startswith("/v1/")):
         return None
     query = f"?{url.raw_query_string}" if url.raw_query_string else ""
     return Reply(301, b"Moved Permanently", headers={"Location": clean + query})

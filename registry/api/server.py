@@ -52,7 +52,7 @@ from .http.route import Requires, Route
 from .http.to_leader import forward_to_leader, is_for_leader
 from .link import Links
 from .redirects import redirect
-from .routes import ROUTES, RouteTable
+from .route_table import RouteTable
 from .ui.gate import BrowserGate, copy_headers
 
 log = structlog.get_logger(__name__)
@@ -74,7 +74,7 @@ class Api:
     def __init__(
         self,
         parts: Dependencies,
-        routes: tuple[Route, ...] = ROUTES,
+        routes: tuple[Route, ...],
         fallback: Handler | None = None,
         ui: UiSettings = DEFAULT_UI,
     ) -> None:

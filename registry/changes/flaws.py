@@ -14,7 +14,8 @@ from ..config_entries.errors import InvalidEntry
 from ..config_entries.service_intentions import ServiceIntentions
 from ..config_entries.shadows import find_shadowed_denies
 from ..measurements.flows import Steps
-from .ignored import Flaw, ignored_settings
+from .ignored import ignored_settings
+from .remarks import Flaw
 
 _POSITION = re.compile(r"\[\d+\]")
 

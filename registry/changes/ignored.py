@@ -1,21 +1,13 @@
 """Names the settings that have no effect where they stand, or a surprising one."""
 
-from collections.abc import Callable, Iterator, Mapping
-from typing import NamedTuple
+from collections.abc import Callable
 
-from weft.formats.json_fields import canonical_key
 from weft.protocol.audiences import audience_fault
 from weft.protocol.ports import ANY_PORT
-from weft.protocol.supervised import PUBLIC_PORTS_KEY, SUPERVISED_KEY
 from weft.proxy_rules.filters import authorizer_headers
 
 from ..catalog.proxy_config import (
-    ENVOY_KEYS,
     NO_CONFIG,
-    ProxySettings,
-    dropped_limits,
-    local_timeouts,
-    metrics_settings,
 )
 from ..catalog.state import State
 from ..catalog.tables.config_entries import get_config
@@ -63,18 +55,9 @@ from ..mesh.permissive import describe_opening, permissive_services
 from ..mesh.ports import default_port_of, ports_of, protocol_of
 from ..mesh.settings import parse_defaults
 from .redirect_loops import redirect_loops
+from .remarks import Flaw, Remarks, remark_on
 from .roles import GATEWAY_ROLES
-
-Remarks = Iterator[tuple[str, str]]
-"""Pairs of a field's path and a text."""
-
-
-class Flaw(NamedTuple):
-    """A remark for which `flaws.py` refuses a write. Any other remark is a warning."""
-
-    path: str
-    text: str
-
+from .unknown_keys import unknown_keys
 
 _PLACES = {
     Proxies.INGRESS: "at an ingress gateway",
@@ -92,13 +75,12 @@ _NARROWING = (
     "MaxInboundRequests",
     "LocalRequestTimeoutMs",
 )
-_UPSTREAM_LIMITS = frozenset(map(canonical_key, ("limits", "passive_health_check")))
 
 
 def ignored_settings(state: State, entry: Entry, may_read: Callable[[str], bool]) -> Remarks:
     for path, part in self_references(entry, state.datacenter):
         text = f"the peer {state.datacenter.lower()} is this cluster, and matches nothing here"
-        yield _remark(path, f"{text}; name local services without a peer", is_flaw=_has_deny(part))
+        yield remark_on(path, f"{text}; name local services without a peer", is_flaw=_has_deny(part))
     for path, part in walk_objects(entry):
         for remark in _check_port_name(state, path, *_named_port(entry.name, part), may_read):
             yield from _check_denied_port(state, entry.name, part, *remark)
@@ -109,7 +91,7 @@ def ignored_settings(state: State, entry: Entry, may_read: Callable[[str], bool]
                 yield f"{path}.{spec.name}".lstrip("."), f"has no effect: {why}"
             elif isinstance(part, RouteDestination) and spec.name in _OF_RETRIES and not part.has_retries:
                 text = "has no effect on a route without retries; set NumRetries"
-                yield _remark(f"{path}.{spec.name}", text, is_flaw=spec.name == "PerTryTimeout")
+                yield remark_on(f"{path}.{spec.name}", text, is_flaw=spec.name == "PerTryTimeout")
     if entry.IS_OF_SERVICE and may_read(entry.name):
         yield from _check_proxy_kind(state, entry)
     if isinstance(entry, ServiceDefaults) and entry.limits_requests and may_read(entry.name):
@@ -134,7 +116,7 @@ def ignored_settings(state: State, entry: Entry, may_read: Callable[[str], bool]
             for key, value in entry.config.items()
             if is_valid and parse_defaults({key: value}) != NO_CONFIG
         }
-        yield from _unknown_keys("Config", entry.config, {"protocol", *read})
+        yield from unknown_keys("Config", entry.config, {"protocol", *read})
         for path, part in walk_objects(parse_defaults(entry.config), "Config"):
             yield from _check_interval(path, part)
     if isinstance(entry, ApiGateway | IngressGateway):
@@ -144,10 +126,6 @@ def ignored_settings(state: State, entry: Entry, may_read: Callable[[str], bool]
     if isinstance(entry, ServiceIntentions):
         yield from map(Flaw._make, dropped_headers(state, entry))
         yield from map(Flaw._make, _check_optional_jwts(entry))
-
-
-def _remark(path: str, text: str, *, is_flaw: bool) -> tuple[str, str]:
-    return Flaw(path, text) if is_flaw else (path, text)
 
 
 def _has_deny(part: object) -> bool:
@@ -185,24 +163,6 @@ def _check_denied_port(state: State, service: str, part: object, path: str, text
         yield path, text
 
 
-def ignored_config(config: Mapping[str, object]) -> Remarks:
-    """Yields (path, message) for each key of a registration's Proxy.Config that has no effect."""
-    return _unknown_keys("Proxy.Config", config, {*ProxySettings.__slots__, SUPERVISED_KEY, PUBLIC_PORTS_KEY})
-
-
-def _unknown_keys(path: str, config: Mapping[str, object], read: set[str]) -> Remarks:
-    known = set(map(canonical_key, (*read, *ENVOY_KEYS, *local_timeouts(config), *metrics_settings(config))))
-    dropped = dropped_limits(config)
-    for key in (key for key in config if canonical_key(key) not in known):
-        text = dropped.get(key, "has no effect: Weft does not read this key, or a value is invalid")
-        is_limit = key in dropped or (canonical_key(key) in _UPSTREAM_LIMITS and _sets_value(config[key]))
-        yield _remark(f"{path}.{key[:100]}", text, is_flaw=is_limit)
-
-
-def _sets_value(setting: object) -> bool:
-    return any(setting.values()) if isinstance(setting, Mapping) else bool(setting)
-
-
 def _check_proxy_kind(state: State, entry: Entry) -> Remarks:
     rows = list(state[SERVICES_BY_NAME].prefix((entry.name,)))
     if state[SERVICES_BY_CONNECT].has_prefix((entry.name,)):
@@ -224,7 +184,7 @@ def _check_proxy_kind(state: State, entry: Entry) -> Remarks:
             is_settled = role or (affects.guards and _redirect_target(state, entry.name))
             is_outage = role and role in affects.refused_by
             fields = [path] if is_outage else narrowing_fields(entry, path) if is_settled else []
-            yield from (_remark(field, text, is_flaw=bool(fields)) for field in fields or [path])
+            yield from (remark_on(field, text, is_flaw=bool(fields)) for field in fields or [path])
     if isinstance(entry, ServiceRateLimits):
         for at, limit in enumerate(entry.limits):
             if role is Proxies.INGRESS and limit.match and limit.match.sources:

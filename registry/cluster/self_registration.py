@@ -21,8 +21,7 @@ from ..catalog.tables.cluster_version import COMMAND_VERSION, PREVIOUS_VERSION
 from ..catalog.tables.nodes import NODES, Node, watch_node
 from ..catalog.tables.services import SERVICES, Service
 from ..errors import CommandRefused, NotReady
-from ..replica.membership import MemberStatus
-from ..replica.port import Log
+from ..replica.port import Log, MemberStatus
 from ..replica.replica import Replica
 from ..replica.writer import Writer
 from .renaming import rename_commands, server_node_names

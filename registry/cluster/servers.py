@@ -18,8 +18,7 @@ from ..catalog.tables.checks import CHECKS, CRITICAL, NODE_ALIVE_ID
 from ..catalog.tables.nodes import NODES, Node
 from ..catalog.tables.services import Service
 from ..raft.config import Member
-from ..replica.membership import MemberStatus
-from ..replica.port import Status
+from ..replica.port import MemberStatus, Status
 
 HTTPS_META = "https_port"
 AGENT_META = "agent_port"

@@ -24,6 +24,8 @@ _PURPOSE = b"weft management token 1"
 _CODE_CHARS = 32  # 128 bits
 METADATA_KEY = "x-consul-token"
 """The gRPC metadata key for the token, as in Consul."""
+DEFAULT_TOKEN_HEADER = "X-Weft-Default-Token"
+"""Marks a request whose token an agent has added."""
 
 _TOKEN = re.compile(rf"[!-~]{{1,{TOKEN_CHARS_MAX}}}")
 

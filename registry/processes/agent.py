@@ -88,8 +88,8 @@ from ..observe.scrape_targets import agent_meta
 from ..replica.writer import Writer
 from ..ui.settings import DEFAULT_UI, UiSettings
 from . import agent_report
+from .listener_settings import ListenerSettings
 from .listeners import Listeners
-from .settings import ListenerSettings
 
 log = structlog.get_logger(__name__)
 

@@ -19,7 +19,7 @@ from ..api.listener_rewrites import ListenerRewrites
 from ..api.server import BACKLOG, SHUTDOWN_S, Api
 from ..host import LOOPBACK
 from ..ui.settings import UiSettings
-from .settings import ListenerSettings, SocketSettings
+from .listener_settings import ListenerSettings, SocketSettings
 
 EVERY_ADDRESS = "0.0.0.0"
 

@@ -26,6 +26,7 @@ from ..acl.caller import UNRESTRICTED, Caller
 from ..acme.renewer import Renewer
 from ..ads.listener import XdsListener
 from ..api.http.handling import Dependencies, ServerDependencies
+from ..api.routes import ROUTES
 from ..api.server import Api
 from ..audit.log import Audit, open_audit
 from ..backup.rehearsal import Rehearsal
@@ -208,7 +209,7 @@ class Registry:
         self._start_tasks(self_registration, parts.runner)
 
     async def _listen(self, parts: Dependencies, server: GrpcServer) -> None:
-        api = Api(parts, ui=self.settings.ui)
+        api = Api(parts, ROUTES, ui=self.settings.ui)
         self._closers += (api.close, self.listeners.close)
         self.http = await self.listeners.start(api, parts, self.settings.loopback, self.settings.http_port)
         if cluster := self.settings.cluster:

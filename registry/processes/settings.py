@@ -17,6 +17,7 @@ from ..local_services.definitions import NO_DEFINITIONS, DefinitionPaths
 from ..local_services.scripts import ScriptPolicy
 from ..ui.settings import DEFAULT_UI, UiSettings
 from .cluster_init import ManagedKeys
+from .listener_settings import ListenerSettings
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,25 +27,6 @@ class AclSettings:
     default_allow: bool = False
     management: ManagementToken | None = None
     key_list_policy: bool = False  # if True, listing KV keys requires the `list` permission
-
-
-@dataclass(frozen=True, slots=True)
-class SocketSettings:
-    """A Unix socket. A `user` or `group` of -1 leaves that part of the ownership unchanged."""
-
-    path: Path
-    mode: int = 0o660
-    user: int = -1
-    group: int = -1
-
-
-@dataclass(frozen=True, slots=True)
-class ListenerSettings:
-    """The API's listeners without TLS, besides loopback."""
-
-    plain: tuple[tuple[str, int], ...] = ()  # IP addresses with their ports
-    plain_hosts: tuple[str, ...] = ()  # the host names that callers use, in lower case
-    socket: SocketSettings | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,6 @@ Any server accepts a request. The call returns once the change is committed.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from weft.pb.raft.v1 import raft_pb2 as pb
 
@@ -13,19 +12,7 @@ from ..raft.node import NodeStatus
 from .leader_retry import LeaderRetry
 from .leader_service import LeaderService, request_to_pb
 from .member_rules import Remove, Request
-
-
-@dataclass(frozen=True, slots=True)
-class MemberStatus:
-    """The status of a Raft member. The last three fields are filled in only on the leader."""
-
-    id: str
-    address: str
-    voter: bool
-    leader: bool
-    match_index: int | None
-    last_contact_s: float | None
-    has_sick_disk: bool = False  # it hangs, is full, or is far slower than the others'
+from .port import MemberStatus
 
 
 class Membership:

@@ -1,6 +1,7 @@
 """The interface through which the registry uses the replicated log."""
 
 from collections.abc import Collection
+from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from msgspec import Struct
@@ -16,6 +17,19 @@ class Result(Struct, frozen=True):
 
     index: int
     value: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberStatus:
+    """The status of a Raft member. The last three fields are filled in only on the leader."""
+
+    id: str
+    address: str
+    voter: bool
+    leader: bool
+    match_index: int | None
+    last_contact_s: float | None
+    has_sick_disk: bool = False  # it hangs, is full, or is far slower than the others'
 
 
 class Status(NamedTuple):

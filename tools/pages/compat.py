@@ -10,7 +10,8 @@ from typing import NamedTuple
 from registry.api.http.errors import MethodNotAllowed, NotFound
 from registry.api.http.route import Route
 from registry.api.operator.routes import ENROLMENT_ROUTES
-from registry.api.routes import ROUTES, RouteTable
+from registry.api.route_table import RouteTable
+from registry.api.routes import ROUTES
 from tools.pages.consul_differences import REASONS as DIFFERENCES
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -16,7 +16,7 @@ from weft.kernel.errors import ConfigError
 from weft.kernel.text import trim
 
 if TYPE_CHECKING:
-    from registry.processes.settings import ListenerSettings, SocketSettings
+    from registry.processes.listener_settings import ListenerSettings, SocketSettings
 
 SOCKET_MODE = "0660"
 _NAME = re.compile(r"\w([\w.-]{0,251}\w)?", re.ASCII)  # a host name; Docker Compose allows "_" in it
@@ -95,7 +95,7 @@ def listener_options(command: FC) -> FC:
 
 def listener_settings(params: Mapping[str, Any]) -> ListenerSettings:
     """Builds the settings of the plain HTTP and Unix socket listeners. Raises ConfigError."""
-    from registry.processes.settings import ListenerSettings
+    from registry.processes.listener_settings import ListenerSettings
 
     addresses = params.get("plain_http_address", ())
     plain = dict.fromkeys(_parse_address(address, params["http_port"]) for address in addresses)
@@ -112,7 +112,7 @@ def listener_settings(params: Mapping[str, Any]) -> ListenerSettings:
 
 
 def _socket_settings(params: Mapping[str, Any]) -> SocketSettings | None:
-    from registry.processes.settings import SocketSettings
+    from registry.processes.listener_settings import SocketSettings
 
     path = params["http_socket"]
     mode = trim(params["http_socket_mode"])

@@ -1,6 +1,5 @@
 """The bodies of ACL objects, and their rows. A client may send back the JSON that a read returned."""
 
-import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Annotated, NotRequired, TypedDict
@@ -196,7 +195,3 @@ def _to_templated(policies: list[answers.TemplatedPolicy]) -> Iterator[Templated
         given = {key: value for key, value in policy.get("TemplateVariables", {}).items() if value}
         name = read(TemplateVariables, given, path)["Name"]
         yield TemplatedPolicy(policy["TemplateName"], name, tuple(policy.get("Datacenters", ())))
-
-
-def new_id(entropy: bytes) -> str:
-    return str(uuid.UUID(bytes=entropy, version=4))

@@ -12,16 +12,13 @@ from ...catalog.state import State
 from ...cluster.servers import TOKEN_META, registered_servers
 from ...errors import Conflict
 from ...identity.authenticator import Authenticator
-from ...identity.management import extract_token
+from ...identity.management import DEFAULT_TOKEN_HEADER, extract_token
 from ...identity.managers import loses_last_manager
 from ...replica.attempts import rely_on
 from ...replica.port import Result
 from ..http.cas import CAS, apply_cas
 from ..http.errors import AclDisabled, NotFound
 from ..http.handling import Call
-from .bodies import new_id
-
-DEFAULT_TOKEN_HEADER = "X-Weft-Default-Token"
 
 
 def require_acls(call: Call) -> Authenticator:
@@ -39,10 +36,6 @@ def client_secret(call: Call) -> str:
     return (
         "" if DEFAULT_TOKEN_HEADER in call.headers else extract_token(call.query.text("token"), call.headers)
     )
-
-
-def generate_id(call: Call) -> str:
-    return new_id(call.parts.entropy(16))
 
 
 def not_found_error(kind: str) -> NotFound:

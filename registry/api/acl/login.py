@@ -27,8 +27,9 @@ from ..http.handling import Call
 from ..http.operation import Rights
 from ..http.permission import IN_HANDLER, OPEN
 from ..http.respond import Reply
+from ..ids import generate_id
 from . import views
-from .context import client_secret, generate_id, latest_state, not_found_error, require_acls
+from .context import client_secret, latest_state, not_found_error, require_acls
 from .warnings import token_peers, warns_of
 
 META_PAIRS_MAX = 64

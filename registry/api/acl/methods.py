@@ -20,10 +20,11 @@ from ..http.handling import Call
 from ..http.operation import NOT_FOUND, WARNS, Status, Text
 from ..http.permission import ACL_READ, ACL_WRITE
 from ..http.respond import Reply
+from ..ids import generate_id
 from . import bodies, views
 from .blocking import blocking
 from .common_parameters import AUTH_METHOD, EDITS, ID, NAME
-from .context import generate_id, latest_state, not_found_error, remove, require_acls, store
+from .context import latest_state, not_found_error, remove, require_acls, store
 from .warnings import add_warnings, method_peers, rule_peers, warns_of
 
 ROUTES = Routes("acl", before=require_acls)

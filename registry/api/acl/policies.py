@@ -16,10 +16,11 @@ from ..http.operation import NOT_FOUND
 from ..http.permission import ACL_READ, ACL_WRITE
 from ..http.query import parse_uuid
 from ..http.respond import Reply
+from ..ids import generate_id
 from . import bodies, views
 from .blocking import blocking
 from .common_parameters import EDITS, ID, NAME
-from .context import generate_id, latest_state, not_found_error, remove, require_acls, store
+from .context import latest_state, not_found_error, remove, require_acls, store
 from .warnings import policy_peers, warns_of
 
 ROUTES = Routes("acl", before=require_acls)

@@ -42,12 +42,12 @@ from ..http.permission import ACL_READ, ACL_WRITE, IN_HANDLER, OPEN
 from ..http.respond import Reply
 from ..http.route import at_leader
 from ..http.tenancy import Tenancy
+from ..ids import generate_id
 from . import bodies, imported, views
 from .blocking import blocking
 from .common_parameters import ACCESSOR, AUTH_METHOD, EDITS, IMPORTED, POLICY
 from .context import (
     client_secret,
-    generate_id,
     has_configured_token,
     keep_unchanged,
     latest_state,

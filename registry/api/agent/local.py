@@ -10,12 +10,12 @@ from weft.protocol.warning_header import warning_header
 from ...catalog.proxy_config import parse_object
 from ...catalog.render import render_agent_service
 from ...catalog.tables.services import SERVICES, split_instance_key
-from ...changes.ignored import ignored_config
+from ...changes.unknown_keys import ignored_config
 from ...filter import rows as filters
 from ...identity.management import extract_token
 from ...local_services.service_definition import ServiceDefinition
 from ...local_services.sidecar_service import sidecar_id
-from ..catalog.write import CREDENTIAL
+from ..catalog.common_parameters import CREDENTIAL
 from ..http import can_read, parameters
 from ..http.current_caller import secret_of
 from ..http.declare import Routes

@@ -1,4 +1,4 @@
-"""The parameters and rights that several reads of the catalog share."""
+"""The parameters and rights that several routes of the catalog share."""
 
 from dataclasses import replace
 
@@ -17,6 +17,7 @@ def _read_pairs(query: Query, name: str) -> dict[str, str]:
 
 NODE = parameters.text("node", "The node's name.")
 SERVICE = parameters.text("service", "The service's name.")
+CREDENTIAL = parameters.flag("credential", "Also create the instance's credential. It cannot be read again.")
 NEAR = parameters.text("near", "Sort by the distance from this node. `_agent` is the node that is asked.")
 NODE_META = parameters.Parameter(
     "node-meta", "Only nodes with this `KEY:VALUE`. All must match.", list[str], _read_pairs

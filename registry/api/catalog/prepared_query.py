@@ -28,7 +28,6 @@ from ...catalog.tables.prepared_queries import (
 )
 from ...errors import Conflict
 from ...replica.attempts import rely_on
-from ..acl.context import generate_id
 from ..http import can_read, parameters
 from ..http.declare import Routes
 from ..http.errors import Forbidden, NameTaken
@@ -37,6 +36,7 @@ from ..http.operation import NOT_FOUND, Rights, Sees
 from ..http.permission import IN_HANDLER, PER_ROW
 from ..http.query import Query
 from ..http.respond import Reply
+from ..ids import generate_id
 from .common_parameters import (
     NEAR,
     SEES_INSTANCES,

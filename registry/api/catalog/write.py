@@ -47,9 +47,9 @@ from ..http.operation import Header, Rights, Status, Text
 from ..http.permission import IN_HANDLER
 from ..http.respond import JSON_TYPE, Reply
 from . import bodies, permission
+from .common_parameters import CREDENTIAL
 
 ROUTES = Routes("catalog")
-CREDENTIAL = parameters.flag("credential", "Also create the instance's credential. It cannot be read again.")
 _CODES = parameters.text("codes", "For agents. The `Code` of each check, in order and separated by commas.")
 _REGISTRANT = parameters.text(
     "registrant", "For agents. It proves that the instance was registered at its agent, and says from where."

@@ -16,44 +16,33 @@ from weft.kernel.pacing import LoopLag
 
 from ...acl.caller import Caller, ReadFilter
 from ...audit.log import Audit, NullAudit
-from ...backup.snapshot_saver import SnapshotSaver
 from ...catalog.state import Read, State, WatchKey
-from ...cluster.forward import LeaderClient
-from ...cluster.servers import Members
-from ...dns.resolver import DnsResolver
 from ...filter.expression import Row
 from ...identity.admission import Admission, Authenticate
 from ...identity.agent_tokens import AgentTokens
 from ...identity.authenticator import Authenticator, Callers, RemoteTokenLookup
 from ...identity.machine_access import MachineAccess
-from ...identity.server_tls import ServerTls
-from ...identity.service_leaves import ServiceLeaves
 from ...limits.guard import Limits
 from ...limits.settings import LimitSettings
-from ...liveness.leases import LeaseTable
 from ...local_services.definitions import DefinitionFiles
 from ...local_services.registrations import LocalServices
 from ...local_services.runner import CheckRunner
-from ...observe.aggregator import Aggregator
-from ...observe.proxies import Proxies
-from ...observe.scrape_targets import ScrapedApplications
-from ...observe.taps import TapHub
-from ...peering.links import PeerLinks
 from ...replica.port import Log
 from ...replica.writer import Entropy, Writer
-from ...rollouts.canary.runner import Canaries
-from ...rollouts.watch.runner import Watches
-from ...ui.prometheus import Prometheus
 from .errors import BadRequest
 from .query import Query
 from .respond import Reply, json_reply
 
 if TYPE_CHECKING:  # an agent does not load these
     from ...backup.restore import Restorer
+    from ...backup.snapshot_saver import SnapshotSaver
     from ...cluster.cluster_info import ClusterInfo
+    from ...cluster.forward import LeaderClient
     from ...cluster.rivals import Rivals
     from ...cluster.secrets_manager import SecretsManager
+    from ...cluster.servers import Members
     from ...cluster.session_timers import SessionTimers
+    from ...dns.resolver import DnsResolver
     from ...identity.certificate_keys import CertificateKeys
     from ...identity.enroller import Enroller
     from ...identity.external_ca import ExternalCa
@@ -61,9 +50,20 @@ if TYPE_CHECKING:  # an agent does not load these
     from ...identity.oidc_providers import OidcProviders
     from ...identity.provider_checks import ProviderChecks
     from ...identity.server_access import ServerAccess
+    from ...identity.server_tls import ServerTls
+    from ...identity.service_leaves import ServiceLeaves
+    from ...liveness.leases import LeaseTable
+    from ...observe.aggregator import Aggregator
+    from ...observe.proxies import Proxies
+    from ...observe.scrape_targets import ScrapedApplications
     from ...observe.seen_calls import SeenCalls
+    from ...observe.taps import TapHub
+    from ...peering.links import PeerLinks
     from ...push.pusher import Pusher
+    from ...rollouts.canary.runner import Canaries
     from ...rollouts.experiments.injections import Injections
+    from ...rollouts.watch.runner import Watches
+    from ...ui.prometheus import Prometheus
 
 AGENT_NODE = "agent-node"
 """The query parameter in which an agent names its node. Any client can send it, so it grants no right."""

@@ -11,7 +11,6 @@ from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...catalog.tables.events import EVENTS, WATCH_EVENTS, Event, fire_event, matches_node
 from ...catalog.tables.services import SERVICES
-from ..acl.context import generate_id
 from ..http import parameters
 from ..http.declare import Routes
 from ..http.errors import BadRequest
@@ -19,6 +18,7 @@ from ..http.handling import Call, ReadRequest, ReadResult
 from ..http.operation import Binary, Sees
 from ..http.permission import EVENT_WRITE, PER_ROW
 from ..http.respond import Reply
+from ..ids import generate_id
 
 VERSION = 1
 # The event that `consul exec` fires. Weft refuses it, since the command would otherwise silently exit 0.

@@ -30,7 +30,6 @@ from ...catalog.tables.sessions import (
     read_sessions,
 )
 from ...errors import SessionRefused
-from ..acl.context import generate_id
 from ..catalog.common_parameters import NODE
 from ..http import parameters
 from ..http.declare import Routes
@@ -41,6 +40,7 @@ from ..http.permission import IN_HANDLER, PER_ROW
 from ..http.respond import Reply
 from ..http.route import session_renewal
 from ..http.tenancy import Tenancy, Tenant, refuse_other
+from ..ids import generate_id
 
 LOCK_DELAY_DEFAULT_S = 15.0
 SECONDS_BELOW = 1000  # a numeric LockDelay below this value is in seconds, otherwise in nanoseconds

@@ -19,7 +19,7 @@ from ..http.handling import Dependencies
 from ..http.loopback_guard import check_host, check_host_and_origin, check_origin
 from ..http.origin import FORWARDED_FOR, is_plain_http
 from ..http.request import Request
-from . import files, sessions
+from . import files, session_names
 
 SESSION_HEADER = "X-Weft-Session"
 SIGNED_OUT = "none"
@@ -94,8 +94,8 @@ class BrowserGate:
         if key == SIGNED_OUT:
             headers["X-Consul-Token"] = headers.get("X-Consul-Token") or ANONYMOUS_SECRET
         elif key:
-            token = SessionParts(key, cookies.get(sessions.cookie_name(key), "")).token
-            if (request.method, request.path) != ("DELETE", sessions.PATH):
+            token = SessionParts(key, cookies.get(session_names.cookie_name(key), "")).token
+            if (request.method, request.path) != ("DELETE", session_names.PATH):
                 await self._verify_session(token)
             headers["X-Consul-Token"] = token
         elif cookies or is_proxied:
@@ -103,7 +103,9 @@ class BrowserGate:
         if is_proxied:
             headers.add(FORWARDED_FOR, "unknown")  # the proxy's users are not programs of this machine
         if "Origin" in headers:
-            headers[sessions.SCHEME_HEADER] = "https" if headers["Origin"].startswith("https:") else "http"
+            headers[session_names.SCHEME_HEADER] = (
+                "https" if headers["Origin"].startswith("https:") else "http"
+            )
         return headers
 
     async def _verify_session(self, token: str) -> None:
@@ -136,4 +138,4 @@ def _is_navigation(request: web.BaseRequest) -> bool:
 def _session_cookies(lines: list[str]) -> dict[str, str]:
     """Returns Weft's session cookies. Avoids `http.cookies`, which drops all cookies if one is malformed."""
     pairs = (cookie.strip().partition("=") for line in lines for cookie in line.split(";"))
-    return {name: value for name, _, value in pairs if name.startswith(sessions.COOKIE_PREFIX)}
+    return {name: value for name, _, value in pairs if name.startswith(session_names.COOKIE_PREFIX)}

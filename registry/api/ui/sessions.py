@@ -1,6 +1,5 @@
 """`/v1/ui-session`: signing in and out. `acl.browser_sessions` explains the two halves of a session."""
 
-import hashlib
 from typing import Annotated
 
 from weft.answers import Json, Schema
@@ -25,10 +24,7 @@ from ..http.operation import INTERNAL, Rights
 from ..http.permission import IN_HANDLER, OPEN
 from ..http.respond import Reply
 from ..http.route import diagnostic
-
-PATH = "/v1/ui-session"
-COOKIE_PREFIX = "weft-session-"
-SCHEME_HEADER = "X-Forwarded-Proto"
+from .session_names import PATH, SCHEME_HEADER, cookie_name
 
 ROUTES = Routes("operator")
 
@@ -36,12 +32,6 @@ ROUTES = Routes("operator")
 class SignIn(OidcCallbackRequest):
     Token: Annotated[str, Limit(None)]
     BearerToken: Annotated[str, Limit(None)]
-
-
-def cookie_name(key: str) -> str:
-    """Derives a cookie name from the session's key. With a fixed name, two clusters on different ports of one
-    host would overwrite each other's cookie."""
-    return COOKIE_PREFIX + hashlib.sha256(key.encode()).hexdigest()[:12]
 
 
 @ROUTES.add(f"GET {PATH}", IN_HANDLER, Json, Rights("none"), INTERNAL, diagnostic)

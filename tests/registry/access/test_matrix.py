@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from registry.api.routes import ROUTES, RouteTable
+from registry.api.route_table import RouteTable
+from registry.api.routes import ROUTES
 from tests.registry.access.asking import answer
 from tests.registry.access.judge import Judge
 from tests.registry.access.populated_registry import GONE, TOKENS, PopulatedRegistry, filled

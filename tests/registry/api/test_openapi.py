@@ -13,7 +13,8 @@ import schemathesis
 
 from registry.api.openapi.document import common_texts
 from registry.api.openapi.typed import answer_types, object_of
-from registry.api.routes import ROUTES, RouteTable
+from registry.api.route_table import RouteTable
+from registry.api.routes import ROUTES
 from tests.registry.access.requests import requests
 from tests.support.plugins.api_contract import (
     described,

@@ -7,7 +7,8 @@ import pytest
 from registry.api.http.errors import MethodNotAllowed, NotFound
 from registry.api.http.permission import GuardKind
 from registry.api.http.route import Requires
-from registry.api.routes import ROUTES, RouteTable
+from registry.api.route_table import RouteTable
+from registry.api.routes import ROUTES
 from tests.support.control_plane.registry import Client
 
 TABLE = RouteTable(ROUTES)

@@ -5,7 +5,7 @@ import pytest
 from registry.catalog.tables.autopilot import AutopilotConfig
 from registry.cluster.autopilot import health_report
 from registry.cluster.servers import Server
-from registry.replica.membership import MemberStatus
+from registry.replica.port import MemberStatus
 
 RULES = AutopilotConfig()
 LAST_INDEX = 1000

@@ -21,8 +21,7 @@ from registry.identity.authenticator import Authenticator
 from registry.identity.current_secrets import CurrentSecrets
 from registry.identity.errors import TokenUnknown
 from registry.identity.management import ManagementToken
-from registry.replica.membership import MemberStatus
-from registry.replica.port import Result
+from registry.replica.port import MemberStatus, Result
 from registry.replica.writer import Writer
 from tests.support.control_plane.acl import acl_id
 from tests.support.control_plane.catalog import MemoryCatalog, node, service, stamp

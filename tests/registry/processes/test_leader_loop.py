@@ -11,7 +11,7 @@ from registry.catalog.tables.virtual_addresses import ADDRESS_HEAD
 from registry.cluster.self_registration import SelfRegistration
 from registry.cluster.servers import find_server
 from registry.processes import leader_loop
-from registry.replica.membership import MemberStatus
+from registry.replica.port import MemberStatus
 from registry.replica.replica import Replica
 from registry.replica.writer import Writer
 from tests.support.control_plane.catalog import node

@@ -19,8 +19,9 @@ from registry.catalog.tables.checks import CHECKS
 from registry.identity.management import ManagementToken
 from registry.local_services.scripts import ScriptPolicy
 from registry.processes.agent import AgentProcess, AgentSettings, HttpsSettings
+from registry.processes.listener_settings import ListenerSettings, SocketSettings
 from registry.processes.server import Registry
-from registry.processes.settings import AclSettings, ListenerSettings, ServerSettings, SocketSettings
+from registry.processes.settings import AclSettings, ServerSettings
 from tests.support.control_plane.local_agent import joined_agent
 from tests.support.identity.pki import self_signed_pem
 from tests.support.processes import free_port

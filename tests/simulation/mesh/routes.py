@@ -149,7 +149,7 @@ def declared_by(kinds: Iterable[str]) -> set[str]:
 
 def watch_writes(on_write: Callable[[str], None]) -> None:
     """`on_write` gets the route of each write that a server or an agent takes from now on."""
-    from registry.api.routes import RouteTable
+    from registry.api.route_table import RouteTable
 
     def find_and_tell(table: RouteTable, method: str, path: str, find=RouteTable.route):
         route, name = find(table, method, path)

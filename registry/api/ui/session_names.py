@@ -1,0 +1,13 @@
+"""The names that the gate and the routes of a browser's session share."""
+
+import hashlib
+
+PATH = "/v1/ui-session"
+COOKIE_PREFIX = "weft-session-"
+SCHEME_HEADER = "X-Forwarded-Proto"
+
+
+def cookie_name(key: str) -> str:
+    """Derives a cookie name from the session's key. With a fixed name, two clusters on different ports of one
+    host would overwrite each other's cookie."""
+    return COOKIE_PREFIX + hashlib.sha256(key.encode()).hexdigest()[:12]
