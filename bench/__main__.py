@@ -41,7 +41,7 @@ _FOLDER = click.Path(file_okay=False, resolve_path=True, path_type=Path)
     help=f"Refuse a round if other load takes more per cent of the machine. Without --only: {_OTHERS_MAX}.",
 )
 @click.option("--side", "sides", multiple=True, type=_SIDE, help="Only this side; may be repeated.")
-@click.option("--rows", default="", help="A pattern: only these rows of features, ingress and registry.")
+@click.option("--rows", default="", help="A pattern for the rows of features, ingress, registry and wide.")
 @click.option("--rounds", type=click.IntRange(1, 100))
 @click.option("--seconds", type=click.FloatRange(0.05, 60), help="Of a round.")
 @click.option("--variant", "variants", multiple=True, type=click.Choice(list(VARIANTS)), help="Of load.")

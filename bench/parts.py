@@ -36,6 +36,8 @@ from .results import Json
 from .uneven import report as uneven_report
 from .uneven import run as uneven
 from .uneven.scenes import SCENES, SEED, USUAL, Scene, Variant
+from .wide import run as wide
+from .wide import table as wide_table
 from .workloads import HEADLINE, LATENCY, ON_PAGE, WORKLOADS
 
 FLEETS = {"fleet-500": 500, "fleet-5000": 5000}
@@ -44,6 +46,7 @@ _ALSO_PLAIN = ("rest", "grpc")
 _HEADLINE_S = 5.0
 _ROUND_S = 2.0
 _TRIAL_SIDECARS = 80
+_TRIAL_SERVICES = 12
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,6 +185,11 @@ def _catalog(settings: Settings) -> Json:
     return settings.guard.round(scale) | parked.measure(queries)
 
 
+def _wide(settings: Settings) -> Json:
+    services = _TRIAL_SERVICES if settings.is_trial else wide.SERVICES
+    return wide.measure(services, settings.before or mesh.CHECKOUT, settings.rows, settings.progress)
+
+
 def _listed(found: Json) -> str:
     return report.table(("", ""), ((key, str(value)) for key, value in found.items()))
 
@@ -227,6 +235,7 @@ PARTS: dict[str, Part] = {
     "gateways": Part(lambda settings: gateways.measure(settings.rounds()), report.in_detail),
     "streams": Part(lambda settings: streams.measure(settings.count, settings.progress), streams.markdown),
     "start": Part(lambda settings: start.measure(settings.count), start.markdown),
+    "wide": Part(_wide, wide_table.markdown, before="instead"),
 }
 GROUPS = {"sidecar": tuple(WORKLOADS), "fleet": tuple(FLEETS)}
 
