@@ -6,6 +6,7 @@ import subprocess
 import tarfile
 import time
 from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Any
@@ -21,6 +22,7 @@ from .debug_redaction import Redactor
 
 LINES_MAX = 10_000  # the most lines to keep from each log
 SIDECARS_MAX = 100
+SCRAPES_AT_ONCE = 25  # each sidecar that hangs takes a whole timeout
 FAILURES_MAX = 3  # give up after this many failed requests in a row; each may take a whole timeout
 _LOCAL = ("agent/self", "agent/version", "agent/host", "agent/services", "agent/checks")
 _CLUSTER = (
@@ -81,13 +83,22 @@ class Bundle:
 
     def _add_sidecar_metrics(self, proxies: Iterable[tuple[str, str]], services: tuple[str, ...]) -> None:
         keys = [key for service, key in proxies if service in services or not services]
-        for key in keys[:SIDECARS_MAX]:
-            name = f"sidecars/{quote(key, safe='')}.txt"
-            self._add_metrics(name, "/v1/agent/metrics/sidecar", instance=key)
+        with ThreadPoolExecutor(SCRAPES_AT_ONCE) as pool:
+            try:
+                pages = {key: pool.submit(self._scrape, key) for key in keys[:SIDECARS_MAX]}
+                for key, page in pages.items():
+                    with self._record_failure(f"sidecars/{quote(key, safe='')}.txt") as name:
+                        self._add_file(name, page.result())
+            finally:
+                pool.shutdown(cancel_futures=True)  # after Ctrl-C
         if keys[SIDECARS_MAX:]:
             self.missing["sidecars"] = (
                 f"only {SIDECARS_MAX} of {len(keys)} are included; choose with --service"
             )
+
+    def _scrape(self, key: str) -> bytes:
+        api = self._client().fresh_copy(TIMEOUT_S)
+        return b"".join(api.stream_lines("/v1/agent/metrics/sidecar", {"instance": key}))
 
     def _stream_log(self, seconds: float) -> Iterator[bytes]:
         query = {"seconds": seconds, "loglevel": "debug", "logjson": "true"}

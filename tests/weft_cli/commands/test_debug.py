@@ -3,6 +3,7 @@
 import asyncio
 import json
 import tarfile
+import threading
 
 import pytest
 
@@ -11,6 +12,7 @@ from tests.support.control_plane.acl_registry import bootstrap, make
 from tests.support.control_plane.registry import running_registry
 from tests.support.data_plane.ingress import SHOP
 from weft.telemetry.log_feed import FEED
+from weft_cli.client.api import ApiClient
 from weft_cli.doctor.debug_bundle import FAILURES_MAX
 from weft_cli.doctor.debug_redaction import Redactor
 from weft_cli.program import run
@@ -108,6 +110,27 @@ async def test_archive_contains_no_secrets(tmp_path, journal, policy):
         "logs/journal.jsonl": "http://127.0.0.1:1 Bearer",
     }.items():
         assert kept in files[name]
+
+
+def test_sidecar_that_hangs_does_not_hold_up_the_others(tmp_path, monkeypatch):
+    names = ("a", "b", "c")
+    all_are_asked = threading.Barrier(len(names))
+    answers = {
+        "/v1/agent/self": {"Config": {"Datacenter": "dc1", "NodeName": "n1"}},
+        "/v1/agent/services": {name: {"ID": name, "Service": name, "Kind": "mesh-gateway"} for name in names},
+    }
+
+    def stream_lines(_api, _path, query):
+        if "instance" in query:
+            all_are_asked.wait(20)
+            yield query["instance"].encode()
+
+    monkeypatch.setattr(ApiClient, "get", lambda _api, path, **_query: answers.get(path, {}))
+    monkeypatch.setattr(ApiClient, "stream_lines", stream_lines)
+    assert run(["debug"]) == 0
+    files = unpacked(tmp_path)
+    for name in names:
+        assert files[f"sidecars/dc1%2Fn1%2F{name}.txt"] == f"dc1/n1/{name}"
 
 
 def test_unknown_field_is_redacted():
