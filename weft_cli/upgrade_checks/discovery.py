@@ -3,11 +3,11 @@
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Any
-from urllib.parse import quote
 
 from ..client.api import ApiClient
 from ..supervisor.picked_ports import PORTS, first_choice
 from .finding import Finding
+from .registrations import proxy_rows
 
 SKIPPED_PORTS_MAX = 16  # a supervisor takes the next port while one is in use
 
@@ -15,12 +15,11 @@ SKIPPED_PORTS_MAX = 16  # a supervisor takes the next port while one is in use
 def check_hosts_of_rows(api: ApiClient) -> Iterator[Finding]:
     """Only the application knows whether it has a list of allowed hosts."""
     callers: dict[str, set[str]] = defaultdict(set)
-    for service in api.get("/v1/catalog/services"):
-        for row in api.get(f"/v1/catalog/service/{quote(service, safe='')}"):
-            proxy = row.get("ServiceProxy") or {}
-            for upstream in proxy.get("Upstreams") or ():
-                if _is_discovered(upstream, proxy.get("DestinationServiceID", "")):
-                    callers[upstream["DestinationName"]].add(proxy["DestinationServiceName"])
+    for row in proxy_rows(api):
+        proxy = row["ServiceProxy"]
+        for upstream in proxy.get("Upstreams") or ():
+            if _is_discovered(upstream, proxy.get("DestinationServiceID", "")):
+                callers[upstream["DestinationName"]].add(proxy["DestinationServiceName"])
     for callee, names in sorted(callers.items()):
         text = (
             f"with --mesh-discovery, {', '.join(sorted(names))} will call {callee} at hosts in "

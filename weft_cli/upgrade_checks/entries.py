@@ -1,7 +1,6 @@
 """Finds the config entries, folders and registrations whose next write this release treats differently."""
 
 from collections.abc import Iterator
-from urllib.parse import quote
 
 import orjson
 
@@ -10,6 +9,7 @@ from weft.answers.config import Change
 
 from ..client.api import ApiClient
 from .finding import Finding
+from .registrations import proxy_rows
 
 CHANGES_MAX = 2000  # all that a history keeps
 
@@ -62,8 +62,7 @@ def check_registrations(api: ApiClient) -> Iterator[Finding]:
     """Such an instance stays, but no new one with its definition could register."""
     from registry.local_services.ineffective import ineffective_in_json
 
-    for service in api.get("/v1/catalog/services"):
-        for row in api.get(f"/v1/catalog/service/{quote(service, safe='')}"):
-            name = f"{row['Node']}/{row['ServiceID']}"
-            for text in ineffective_in_json(row.get("ServiceProxy") or {}):
-                yield Finding("registration", name, f"a new registration like {name} will be refused: {text}")
+    for row in proxy_rows(api):
+        name = f"{row['Node']}/{row['ServiceID']}"
+        for text in ineffective_in_json(row["ServiceProxy"]):
+            yield Finding("registration", name, f"a new registration like {name} will be refused: {text}")

@@ -1,6 +1,6 @@
 """`weft config check-upgrade` names the services that callers have found through `--mesh-discovery`."""
 
-from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -31,5 +31,5 @@ def test_only_the_callee_of_a_discovered_upstream_is_noted(bound, is_named):
         "/v1/catalog/service/web": [{"ServiceProxy": None}],
         "/v1/catalog/service/web-sidecar-proxy": [{"ServiceProxy": proxy}],
     }
-    findings = check_hosts_of_rows(SimpleNamespace(get=answers.get))
+    findings = check_hosts_of_rows(Mock(get=answers.get))
     assert [(finding.name, finding.blocks) for finding in findings] == [("orders", False)] * is_named

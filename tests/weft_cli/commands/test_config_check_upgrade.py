@@ -174,3 +174,11 @@ def test_registration_that_would_be_refused_blocks_the_upgrade(check_upgrade):
     row = {"Node": "vm1", "ServiceID": "p-1", "ServiceProxy": {"Config": {"max_inbound_connections": 5}}}
     code, lines = check_upgrade({"/v1/catalog/services": {"p": []}, "/v1/catalog/service/p": [row]})
     assert code == 1 and "vm1/p-1 will be refused" in lines[0]
+
+
+def test_instances_of_a_service_are_read_once(monkeypatch):
+    answers = HEALTHY | {"/v1/catalog/services": {"p": []}, "/v1/catalog/service/p": []}
+    asked = []
+    monkeypatch.setattr(ApiClient, "get", lambda _api, path, **_query: asked.append(path) or answers[path])
+    assert run(["config", "check-upgrade"]) == 0
+    assert asked.count("/v1/catalog/service/p") == 1
