@@ -22,6 +22,7 @@ _ENTRIES = """
     intention match {callee}
     intention check {caller} {callee}
     intention create single {callee}
+    plan mesh --accept drift
     intention read single {callee}
     intention update single {callee} --deny
     intention delete single {callee}
