@@ -64,6 +64,7 @@ from .peer_trust import REVOCATIONS_MAX, Peers, peer_bundle, peer_revocations, t
 from .permissive import NO_ADDRESS, apply_plaintext_address, is_permissive
 from .ports import Ports, default_port_of, parse_upstream_name
 from .transparent import UpstreamInference, inference_watch_keys, to_direct_mode
+from .unread_ports import tcp_ports, without_http_rules
 
 Features = frozenset[str]
 """The features that a sidecar announces in its Hello."""
@@ -140,15 +141,20 @@ class ProxyCompiler:
             resources[0] = _with_omissions(resources[0].proxy, left_out)
         return outbound.resources | {resource.name: resource for resource in resources}, outbound
 
-    def inbound(self, state: State, instance_key: str) -> tuple[pb.Proxy, pb.Intentions] | None:
-        """Compiles only a sidecar's inbound configuration and intentions. Returns None without a sidecar."""
+    def unread_ports(self, state: State, instance_key: str) -> list[str]:
+        """Returns the ports to which a sidecar passes TCP streams uninspected, without a whole compile."""
         row = self.proxy_row(state, instance_key)
         cluster = state.cluster
         if not row or not row.proxy or row.is_gateway or not cluster:
-            return None
-        own = self._proxy_resource(state, cluster, instance_key, row, row.proxy).proxy
+            return []
+        application = application_of(state, row)
+        own = _compile_application(state, row.proxy, application)
+        if application:
+            apply_ports(own, state, application)
+        if not (ports := tcp_ports(own)):
+            return []
         rules = self._intentions_resource(state, cluster, own.service, own.ports, self.peers(state))
-        return own, rules.intentions
+        return without_http_rules(own.service, ports, rules.intentions)
 
     def watch_keys(self, state: State, instance_key: str) -> frozenset[WatchKey]:
         return proxy_watch_keys(state, instance_key, self) | self._gateways.watch_keys(state, instance_key)
@@ -312,37 +318,44 @@ def _spiffe_id(cluster: Cluster, service: str) -> str:
 def _compile_proxy(
     state: State, cluster: Cluster, instance_key: str, row: Service, proxy: Proxy, node: Node | None
 ) -> pb.Resource:
-    settings = read_proxy(proxy.config_json, "Proxy.Config")
     public_address, public_port = listener_address(row, node.address if node else "")
-    protocol = settings.protocol or declared_protocol(proxy.destination_service, partial(get_config, state))
     application = application_of(state, row)
-    app_port, app_socket_path = _application_address(proxy, application)
     resource = pb.Resource(
         proxy=pb.Proxy(
             instance_key=instance_key,
-            service=proxy.destination_service,
             service_id=proxy.destination_service_id or row.id,
             datacenter=cluster.datacenter,
             trust_domain=cluster.trust_domain,
             spiffe_id=_spiffe_id(cluster, proxy.destination_service),
             public_address=public_address,
             public_port=public_port,
-            app_address=proxy.local_address or "127.0.0.1",
-            app_port=app_port,
-            app_socket_path=app_socket_path,
-            protocol=protocol if protocol in _SERVED else DEFAULT_PROTOCOL,
-            app_protocol=PROTOCOLS[protocol],
             locality=locality_of(row) or (locality_of(application) if application else None),
             draining=is_draining(state, row),
             transparent_port=read_transparent(proxy.rest_json).port if proxy.mode == TRANSPARENT else 0,
         )
     )
+    resource.proxy.MergeFrom(_compile_application(state, proxy, application))
     apply_entries(resource.proxy, state, proxy.destination_service, proxy.config_json)
     if application:
         apply_ports(resource.proxy, state, application)
         if not row.is_gateway and is_permissive(state, proxy.destination_service):
             apply_plaintext_address(resource.proxy, application, node)
     return resource
+
+
+def _compile_application(state: State, proxy: Proxy, application: Service | None) -> pb.Proxy:
+    """Returns the fields that say where the application listens, and what it speaks."""
+    settings = read_proxy(proxy.config_json, "Proxy.Config")
+    protocol = settings.protocol or declared_protocol(proxy.destination_service, partial(get_config, state))
+    app_port, app_socket_path = _application_address(proxy, application)
+    return pb.Proxy(
+        service=proxy.destination_service,
+        app_address=proxy.local_address or "127.0.0.1",
+        app_port=app_port,
+        app_socket_path=app_socket_path,
+        protocol=protocol if protocol in _SERVED else DEFAULT_PROTOCOL,
+        app_protocol=PROTOCOLS[protocol],
+    )
 
 
 def _with_omissions(proxy: pb.Proxy, left_out: list[str]) -> pb.Resource:

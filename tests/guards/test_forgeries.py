@@ -5,7 +5,6 @@ from contextlib import AsyncExitStack
 import pytest
 
 from registry.mesh.compile import ProxyCompiler, Settings
-from registry.mesh.unread_ports import unread_ports
 from tests.guards.callers_and_apps import OPEN, PLACES, CallersAndApps
 from tests.guards.draws import CHECK, MAY_OPEN, PERMISSIVE, upstream_to
 from tests.guards.model import FORGED, FORGERIES, PLAINTEXT_CALLS, WAYS, Forgery, Model
@@ -39,9 +38,9 @@ async def test_caller_cannot_make_forged_headers_pass(tmp_path, protocol, admin)
         await mesh.write({"Kind": "service-defaults", "Name": "orders", **defaults})
         for it in forgeries:
             assert await site.receives(it) == model.receives(it), it
-        compiled = ProxyCompiler(Settings(True)).inbound(client.registry.log.view(), "dc1/n1/orders")
+        unread = ProxyCompiler(Settings(True)).unread_ports(client.registry.log.view(), "dc1/n1/orders")
     unsafe = {it.call.place for it in forgeries if model.receives(it) == FORGED}
-    assert set(unread_ports(*compiled)) == unsafe
+    assert set(unread) == unsafe
 
 
 @pytest.mark.invariant("caller")

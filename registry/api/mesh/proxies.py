@@ -18,7 +18,6 @@ from ...catalog.tables.registrants import owns_access
 from ...catalog.tables.services import CONNECT_PROXY, SERVICES, SERVICES_BY_KIND, Service
 from ...mesh.compile import ProxyCompiler, Settings
 from ...mesh.endpoints import application_of
-from ...mesh.unread_ports import unread_ports
 from ...observe.proxies import ConnectedProxy, ProxyStatus
 from ..http import can_read, parameters
 from ..http.declare import Routes
@@ -97,10 +96,7 @@ def _unread_ports(compiler: ProxyCompiler, state: State, row: answers.ProxyStatu
 
     A proxyless gRPC server has no proxy, and so no such ports.
     """
-    inbound = compiler.inbound(state, row["Instance"])
-    if inbound is None or row["DataPlane"].startswith("grpc"):
-        return []
-    return unread_ports(*inbound)
+    return [] if row["DataPlane"].startswith("grpc") else compiler.unread_ports(state, row["Instance"])
 
 
 def _certificate_expiry(state: State, key: str) -> str:
