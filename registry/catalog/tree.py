@@ -147,7 +147,14 @@ class Tree[V]:
     def prefix(self, head: Key) -> Iterator[V]:
         """Values whose keys begin with the elements of `head`, in key order."""
         width = len(head)
-        for keys, values in _iter_leaves(self._root, self._height, head):
+        keys, values = _find_leaf(self._root, self._height, head)
+        for at in range(bisect_left(keys, head), len(keys)):  # most answers end in this leaf
+            if keys[at][:width] != head:
+                return
+            yield values[at]
+        if not self._height:
+            return
+        for keys, values in islice(_iter_leaves(self._root, self._height, head), 1, None):
             for key, value in zip(keys, values, strict=True):
                 if key[:width] != head:
                     return

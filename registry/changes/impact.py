@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from functools import partial
+from functools import cache, partial
 from typing import NamedTuple
 
 from weft.protocol.peers import split_qualified
@@ -54,8 +54,9 @@ def assess_impact(
     flows.sort(key=lambda flow: (-flow.figures.requests, -flow.figures.open))
     totals: Totals = {}
     rerouted = Counter[Pair]()
+    backing = [cache(partial(backing_services, state)) for state in (plan.before, plan.after)]
     for flow in flows:
-        old, new = (backing_services(state, flow.destination) for state in (plan.before, plan.after))
+        old, new = (services_of(flow.destination) for services_of in backing)
         for service, requests, denied in flow.arrivals:
             if service in new or service not in old or not flow.by_caller:
                 had = totals.get((flow.source, service), (0, 0))

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import NamedTuple
 
 import orjson
@@ -35,7 +36,7 @@ from ..mesh.permissive import check_opening
 from .diff import leaf_values
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Plan:
     """A dry run of writing a set of config entries, with the state before and after.
 
@@ -55,8 +56,8 @@ class Plan:
     def since(self) -> int:
         return self.before[HISTORY_HEAD].last
 
-    @property
-    def edits(self) -> list[Revision]:
+    @cached_property
+    def edits(self) -> Sequence[Revision]:
         """The revisions that change an entry's content, and not only its owner."""
         return [revision for revision in self.revisions if revision.before != revision.after]
 

@@ -189,7 +189,7 @@ def compute_scope(plan: Plan, default_allow: bool) -> Steps[Scope]:
         key = row.instance_key
         role = ROLES[row.kind]
         scope.proxied.add(service)
-        if not plan.touched.isdisjoint(_watch_keys(old, plan.before, row)):
+        if plan.edits and not plan.touched.isdisjoint(_watch_keys(old, plan.before, row)):
             resources = old.resources(plan.before, key)
             yield
             own = declared[service, role] | declared[WILDCARD, role]

@@ -136,15 +136,24 @@ def to_document(value: object) -> dict[str, object]:
 
 def walk_objects(value: object, path: str = "") -> Iterator[tuple[str, object]]:
     """Yields the object and all nested objects with their paths, innermost first."""
-    for spec, setting in non_defaults(value):
+    for attribute, spec, default in _nested_fields(cast(Any, type(value))):
+        if (setting := getattr(value, attribute)) == default:
+            continue
         at = _join_path(path, spec.name)
-        if spec.inner and isinstance(setting, tuple | Mapping):
-            keyed_items = setting.items() if isinstance(setting, Mapping) else enumerate(setting)
-            for key, item in keyed_items:
+        if isinstance(setting, tuple):
+            for position, item in enumerate(setting):
+                yield from walk_objects(item, f"{at}[{position}]")
+        elif isinstance(setting, Mapping):
+            for key, item in setting.items():
                 yield from walk_objects(item, f"{at}[{json.dumps(key)}]")
-        elif spec.inner:
+        else:
             yield from walk_objects(setting, at)
     yield path, value
+
+
+@cache
+def _nested_fields(kind: Any) -> tuple[DeclaredField, ...]:
+    return tuple(declared for declared in fields_of(kind).values() if declared.spec.inner)
 
 
 def canonical_json(value: object) -> bytes:
@@ -160,7 +169,7 @@ def non_defaults(value: object) -> Iterator[tuple[Spec, Any]]:
 
 
 def _join_path(path: str, name: str) -> str:
-    return ".".join(filter(None, (path, name)))
+    return f"{path}.{name}" if path and name else path or name
 
 
 def refuse_unless(condition: object, path: str, name: str, reason: str) -> None:

@@ -117,7 +117,7 @@ class _Compiler:
 
     def _find_entry[E: Entry](self, kind: type[E], name: str) -> E | None:
         self._reads.add((kind.KIND, name))
-        return cast(E | None, self._lookup(kind.KIND, name))
+        return cast("E | None", self._lookup(kind.KIND, name))
 
     # Protocols
 

@@ -307,8 +307,10 @@ class OutboundCompiler:
             for name, demand in demands.items()
             if caller.peers and linked[name].chain.peer_targets
         }
-        left_out = []
         spare = min(spare_bytes(demands, PROXY_BUDGET), spare_bytes(importing, IMPORTS_BUDGET))
+        if spare >= 0:
+            return Fitted([(rows[name], chain) for name, chain in linked.items()], [], spare)
+        left_out = []
         for name in sorted(upstreams_over_budget(importing, IMPORTS_BUDGET)):
             linked[name] = self._compile_routes(caller, rows[name], settings, NO_PEERS)
             demands[name] = self._upstream_cost(caller, name, linked[name])

@@ -22,6 +22,8 @@ class UpstreamCost(NamedTuple):
 
 def spare_bytes(demands: Mapping[str, UpstreamCost], budget: Cost) -> int:
     """Returns how many bytes of `budget` the upstreams leave unused, or -1 if they do not fit."""
+    if not demands:
+        return budget.size_bytes
     counted = {name: size for demand in demands.values() for name, size in demand.targets.items()}
     routes = Cost(*map(sum, zip(*(demand.routes for demand in demands.values()), strict=True)))
     total = UpstreamCost(routes, counted).added_cost({})

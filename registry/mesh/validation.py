@@ -145,13 +145,19 @@ def trusted_headers(entries: Iterable[Entry]) -> frozenset[bytes]:
 def check_trusted_headers(state: State, entry: Entry) -> None:
     """Raises InvalidEntry if a route edits one of the `trusted_headers`. Routes run after the ingress
     gateway's checks, so such an edit could forge the header."""
+    edited = [
+        (at, name.lower())
+        for at, part in walk_objects(entry)
+        if isinstance(part, RouteDestination | ServiceSplit) and (edits := part.request_headers)
+        for name in (*edits.set, *edits.add, *edits.remove)
+    ]
+    if not edited:
+        return
     ours = trusted_headers(row.entry for row in state[CONFIG_ENTRIES].prefix((JwtProvider.KIND,)))
-    for at, part in walk_objects(entry):
-        if isinstance(part, RouteDestination | ServiceSplit) and (edits := part.request_headers):
-            for name in (*edits.set, *edits.add, *edits.remove):
-                if name.lower().encode() in ours:
-                    why = f"{name.lower()!r} is a trusted header; only a gateway's entry may edit it"
-                    raise InvalidEntry(f"{at}.RequestHeaders", why)
+    for at, name in edited:
+        if name.encode() in ours:
+            why = f"{name!r} is a trusted header; only a gateway's entry may edit it"
+            raise InvalidEntry(f"{at}.RequestHeaders", why)
 
 
 def check_routes(before: State, after: State, entry: Entry) -> Generator[None]:

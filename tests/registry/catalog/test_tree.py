@@ -3,6 +3,7 @@
 from random import Random
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -51,6 +52,14 @@ def test_behaves_as_a_sorted_dict(steps: list[tuple[bool, Key, int]]) -> None:
     assert len(tree) == len(oracle)
     for old, content in past[:: max(1, len(past) // 10)]:
         assert list(old.items()) == sorted(content.items())  # persistence: no version changed
+
+
+@pytest.mark.parametrize("rows", [1, 7, WIDTH, 100])
+def test_prefix_scan_crosses_leaves(rows: int) -> None:
+    keys = [(head, tail) for head in range(20) for tail in range(rows)]
+    tree = Tree[Key].load(zip(keys, keys, strict=True))
+    for head in range(-1, 21):
+        assert list(tree.prefix((head,))) == [key for key in keys if key[0] == head]
 
 
 @settings(max_examples=100, deadline=None)

@@ -5,6 +5,7 @@ import orjson
 from registry.catalog.steps import run_steps
 from registry.changes.plan import build_plan, read_entries
 from registry.changes.scope import compute_scope
+from registry.mesh.compile import ProxyCompiler
 from tests.support.control_plane.changes import entry
 from tests.support.control_plane.registry import service
 
@@ -18,3 +19,15 @@ async def test_plan_scope_includes_service_whose_named_port_is_on_one_instance(s
     await shop.apply(old)
     writes, _ = run_steps(read_entries(shop.state, [orjson.dumps(new)]))
     assert run_steps(compute_scope(run_steps(build_plan(shop.state, writes)), True)).called == {"stock"}
+
+
+async def test_plan_that_changes_only_owners_compiles_no_proxy(shop, monkeypatch):
+    stored = entry("defaults", "stock", Protocol="http")
+    await shop.apply(stored)
+    writes, _ = run_steps(read_entries(shop.state, [orjson.dumps(stored)], "another"))
+    plan = run_steps(build_plan(shop.state, writes))
+    assert plan.revisions
+    monkeypatch.delattr(ProxyCompiler, "resources")
+    scope = run_steps(compute_scope(plan, True))
+    assert "stock" in scope.proxied
+    assert not scope.reconfigured
