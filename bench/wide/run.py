@@ -63,7 +63,7 @@ class _Run:
             accessor = await catalog.fill(lane, mesh)
         self._names = {"caller": edge.source, "callee": edge.destination, "accessor": accessor, "change": 0}
         async with reporting(self._http, self._told["grpc"], mesh, self._told["token"]):
-            await self._time(IDLE, partial(asyncio.sleep, IDLE_S, ""))
+            await self._time(IDLE, lambda: asyncio.sleep(IDLE_S, ""))
             for line in cases.FIRST_COMMANDS:
                 await self._time_command(line)
             for route in cases.ROUTES:

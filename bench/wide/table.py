@@ -44,7 +44,7 @@ def _cells(figures: Json) -> list[str]:
 
 def _growth(small: Json, large: Json) -> str:
     """That of the command's CPU or the server's, whichever grows more."""
-    factors = [
+    factors: list[float] = [
         large[name] / small[name]
         for name in ("command_s", "server_s")
         if large[name] >= NOISE_S and small[name]
