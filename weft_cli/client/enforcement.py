@@ -14,6 +14,7 @@ from weft.kernel.errors import WeftError
 from weft.protocol.access_kinds import guarded_service
 
 from ..views.output import say
+from ..views.progress import working
 from .api import ApiClient, ApiError
 
 REQUIRED_WAIT_S = 10.0  # a proxy that changes its server is back by then
@@ -124,6 +125,7 @@ def warn_remaining(api: ApiClient, text: str) -> None:
     _outcome().has_remaining_access = True
 
 
+@working("Waiting until the change is enforced everywhere")
 def confirm_enforced(api: ApiClient, loss: Loss) -> list[str]:
     """Waits for the places that must enforce the loss. Warns of each that does not confirm it, and returns
     those warnings. It prints only to stderr, and never raises."""

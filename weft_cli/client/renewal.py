@@ -10,6 +10,7 @@ from weft.answers.config import AcmeEntry, Renewal, SiteCertificate
 from weft.answers.traffic import Proxies
 from weft.kernel.errors import Unavailable
 
+from ..views.progress import working
 from .api import ApiClient
 
 if TYPE_CHECKING:
@@ -20,6 +21,7 @@ POLL_S = 0.5
 REPLICAS_S = 20  # how long the replicas may take to receive the certificate
 
 
+@working("Waiting until the gateways have the new certificate")
 def force_renewal(api: ApiClient, name: str, timeout_s: float) -> list[Json]:
     """Forces the renewal of the acme-certificate `name`, and waits until gateways serve the new key.
 

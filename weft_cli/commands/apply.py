@@ -21,6 +21,7 @@ from ..options.basic import GroupedCommand, seconds_between
 from ..options.changes import folder_options, note_option, strict_options
 from ..views.changes import format_verdict, plan_lines
 from ..views.output import say, takes_format
+from ..views.progress import working
 
 # The cluster's state and the exit code, by the outcome of the watch. Any other outcome needs attention.
 RESULTS = {"good": ("applied", 0), "unjudged": ("unjudged", 0), "undone": ("undone", 4)}
@@ -82,7 +83,8 @@ def _apply(progress: Progress, folder: Folder, form: str, options: dict[str, Any
         if not (options["watch"] and (wait_s := plan.get("BaselineInS"))):
             break
         say(f"Waiting {wait_s}s, until the leader has measured the calls to compare with.", err=True)
-        time.sleep(wait_s)
+        with working("Measuring the calls"):
+            time.sleep(wait_s)
         plan = folder.plan(api, options["since"])
     report(*plan_lines(plan))
     accepted = [*options["accept"], *[Risk.BLIND] * (not options["watch"])]
@@ -125,6 +127,7 @@ def _apply(progress: Progress, folder: Folder, form: str, options: dict[str, Any
         report(format_verdict(progress.number, watch))
 
 
+@working("Writing the change")
 def _write_change(progress: Progress, folder: Folder, request: dict[str, Any], note: str) -> Applied:
     api = progress.api
     progress.state = "unknown"
@@ -140,6 +143,7 @@ def _write_change(progress: Progress, folder: Folder, request: dict[str, Any], n
     return done
 
 
+@working("The leader watches the change")
 def _await_verdict(api: ApiClient, number: int) -> ChangeWatch:
     answered_s = time.monotonic()
     while True:

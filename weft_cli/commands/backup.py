@@ -14,6 +14,7 @@ from weft.kernel.timestamps import rfc3339
 from ..client.api import ApiClient, ApiError, lazy_api_options
 from ..doctor.finding import format_names
 from ..views.output import say, show_result, takes_format
+from ..views.progress import working
 from . import snapshot
 
 if TYPE_CHECKING:
@@ -100,6 +101,7 @@ def command(
     show_result(form, document, message)
 
 
+@working("Verifying the backup")
 def _load(path: Path) -> LoadedSnapshot:
     """Raises EnvironmentProblem."""
     from registry.backup.verification import load
@@ -144,6 +146,7 @@ def _read_keys(saved: LoadedSnapshot, path: Path) -> BackupKeys:
     return keys
 
 
+@working("Writing and verifying the backup")
 def _write(api: ApiClient, files: BackupFiles) -> tuple[LoadedSnapshot, BackupKeys]:
     from registry.backup.files import KEYS_FILE
 

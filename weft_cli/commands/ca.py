@@ -11,6 +11,7 @@ from ..client.api import ApiClient, api_options
 from ..client.impact import write_after_warning, yes_option
 from ..options.basic import input_label, read_file_or_stdin
 from ..views.output import show, show_result, takes_format
+from ..views.progress import working
 
 CONFIGURATION = "/v1/connect/ca/configuration"
 CHAIN = "/v1/connect/ca/chain"
@@ -146,6 +147,7 @@ def _read_as_pem(name: str) -> str:
 @click.option("--self-signed", is_flag=True, help="Drop the chain to your company's root.")
 @api_options
 @takes_format
+@working("Replacing the root")
 def rotate(api: ApiClient, form: str, self_signed: bool) -> None:
     """Replace the root without interrupting traffic.
 

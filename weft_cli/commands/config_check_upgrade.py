@@ -13,6 +13,7 @@ from ..client.api import ApiClient, ApiError, api_options
 from ..upgrade_checks import access, discovery, entries, guards, logins, open_ports, tokens, versions
 from ..upgrade_checks.finding import Finding
 from ..views.output import say, show_json, takes_format
+from ..views.progress import working
 
 Check = Callable[[ApiClient], Iterator[Finding]]
 
@@ -43,6 +44,7 @@ CHECKS: dict[str, Check] = {
 @click.command("check-upgrade")
 @api_options
 @takes_format
+@working("Checking the upgrade")
 def check_upgrade(api: ApiClient, form: str) -> None:
     """List what this release will treat differently.
 
@@ -72,6 +74,7 @@ def check_upgrade(api: ApiClient, form: str) -> None:
 
 def _run(api: ApiClient, subject: str, check: Check) -> Iterator[Finding]:
     try:
-        yield from check(api)
+        with working(f"Checking {subject}"):
+            yield from check(api)
     except ApiError as error:
         yield Finding("unchecked", subject, f"cannot check the {subject}: {error}")

@@ -14,6 +14,7 @@ from ..folders.files import write_folder
 from ..options.changes import force_option, note_option, note_query
 from ..views.changes import HISTORY_COLUMNS, change_lines, format_entry_count, history_row, name_of
 from ..views.output import show, show_result, takes_format, warn_if_acl_filtered
+from ..views.progress import working
 
 _number = click.argument("number", type=click.IntRange(min=1), metavar="CHANGE")
 
@@ -42,6 +43,7 @@ def history(api: ApiClient, form: str, kind: str, name: str, limit: int) -> None
 @_number
 @api_options
 @takes_format
+@working("Reading the change")
 def diff(api: ApiClient, form: str, number: int) -> None:
     """Show the fields that a CHANGE of the history has changed."""
     change = api.get(f"/v1/mesh/change/{number}")
@@ -55,6 +57,7 @@ def diff(api: ApiClient, form: str, number: int) -> None:
 @enforced_option
 @api_options
 @takes_format
+@working("Undoing the change")
 def undo(api: ApiClient, form: str, number: int, force: bool, note: str) -> None:
     """Restore the entries as they were before a CHANGE of the history.
 
@@ -87,6 +90,7 @@ def _loss_by_change(api: ApiClient, number: int) -> Loss:
 @force_option
 @api_options
 @takes_format
+@working("Exporting the entries")
 def export(api: ApiClient, form: str, directory: Path, owner: str, force: bool) -> None:
     """Write the current entries into a folder for `weft plan` and `weft apply`.
 

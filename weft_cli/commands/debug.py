@@ -12,6 +12,7 @@ from ..client.api import ApiClient, api_options
 from ..options.aliases import flag_alias
 from ..options.basic import seconds_between
 from ..views.output import say, show_result, takes_format
+from ..views.progress import working
 
 REASONS_SHOWN_MAX = 5
 
@@ -61,7 +62,8 @@ def command(
     output = output or Path(time.strftime("weft-debug-%Y%m%dT%H%M%SZ.tar.gz", time.gmtime()))
     with atomic_write(output) as file, tarfile.open("", "w:gz", file) as archive:
         bundle = Bundle(api, archive)
-        bundle.collect(duration, service, KINDS)
+        with working("Collecting state, logs and metrics"):
+            bundle.collect(duration, service, KINDS)
         if bundle.files == ["index.json"]:
             raise Unavailable(next(iter(bundle.missing.values())))
     document = {"File": str(output), "Missing": bundle.missing}

@@ -15,6 +15,7 @@ from weft.kernel.errors import ConfigError, EnvironmentProblem
 from ..client.api import ROOT_VARIABLES, TOKEN_FILE_VARIABLES, ApiClient, api_options, is_address_given
 from ..doctor.finding import Finding, Step, note, problem, require_complete
 from ..views.output import show_result, takes_format
+from ..views.progress import working
 
 if TYPE_CHECKING:
     from ..doctor.machine import Machine
@@ -69,6 +70,7 @@ def command(context: click.Context, api: ApiClient, form: str, credential_path: 
     require_complete(findings)
 
 
+@working("Checking the mesh")
 def diagnose(context: click.Context, api: ApiClient, machine: Machine) -> list[Finding]:
     """Runs the checks of the mesh and of `machine`'s processes, with the command's connection flags."""
     from ..doctor.causes import run_checks

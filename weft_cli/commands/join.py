@@ -18,6 +18,7 @@ from ..units import systemd
 from ..units.settings_files import with_keys
 from ..units.state import state_of
 from ..views.output import report, say, takes_format
+from ..views.progress import working
 from . import join_server
 
 EPILOG = """
@@ -230,6 +231,7 @@ def require_member(agent: ApiClient) -> None:
         raise EnvironmentProblem(f"this machine is not in the cluster: {row['Reason']}; {row['Remedy']}")
 
 
+@working("Waiting for the agent to join")
 def await_joined(agent: ApiClient) -> None:
     """Waits until the agent has joined. Raises Unavailable with the reason that the agent reports."""
     ends = time.monotonic() + ALIVE_S

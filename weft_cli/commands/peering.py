@@ -17,6 +17,7 @@ from ..client.enforcement import Loss, confirm_enforced, enforced_option
 from ..client.impact import write_after_warning, yes_option
 from ..options.aliases import command_alias
 from ..views.output import say, show, show_result, takes_format, warn_if_acl_filtered
+from ..views.progress import working
 
 ACTIVE_WAIT_S = 30.0  # how long `accept` waits for the first sync, which takes seconds in a large cluster
 NAMES_SHOWN_MAX = 20  # the most names in one list of the text output; `--format json` shows all
@@ -130,6 +131,7 @@ def _print_warnings(answer: PeeringWarnings) -> bool:
     return "Warnings" in answer
 
 
+@working("Waiting for the first sync")
 def _await_active(api: ApiClient, name: str) -> Peering:
     ends = time.monotonic() + ACTIVE_WAIT_S
     pause_s = 0.05

@@ -18,6 +18,7 @@ from ..client.api import ApiClient, ApiError, api_options
 from ..client.holdings import Holder, fetch_holdings
 from ..doctor.finding import format_names
 from ..views.output import say, show_result, takes_format
+from ..views.progress import working
 
 STATUS = "/v1/operator/secrets"
 ROTATE_TOKEN = "/v1/operator/rotate-management-token"
@@ -39,17 +40,19 @@ def rotate_key(api: ApiClient, form: str) -> None:
     """
     status: Secrets = api.call("POST", "/v1/operator/rotate-key")
     ends = time.monotonic() + STALL_S
-    while left := status["SealedByOlderKeys"]:
-        if time.monotonic() >= ends:
-            raise click.ClickException(
-                f"the operator key is now {status['OperatorKey']}, but older keys still encrypt {left} "
-                "secrets. The leader keeps trying, and its log names the cause"
-            )
-        time.sleep(POLL_S)
-        with suppress(ApiError, Unavailable):
-            status = api.get(STATUS)
-        if status["SealedByOlderKeys"] < left:
-            ends = time.monotonic() + STALL_S
+    with working("Replacing the operator key") as reword:
+        while left := status["SealedByOlderKeys"]:
+            reword(f"Encrypting the secrets anew: {left:,} left")
+            if time.monotonic() >= ends:
+                raise click.ClickException(
+                    f"the operator key is now {status['OperatorKey']}, but older keys still encrypt {left} "
+                    "secrets. The leader keeps trying, and its log names the cause"
+                )
+            time.sleep(POLL_S)
+            with suppress(ApiError, Unavailable):
+                status = api.get(STATUS)
+            if status["SealedByOlderKeys"] < left:
+                ends = time.monotonic() + STALL_S
     show_result(form, status, f"The operator key is now {status['OperatorKey']}. {NEXT}")
 
 

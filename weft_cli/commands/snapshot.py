@@ -15,6 +15,7 @@ from weft.kernel.timestamps import rfc3339
 
 from ..client.api import TRANSFER_TIMEOUT_S, ApiClient, ApiError, api_options
 from ..views.output import say, show, show_result, takes_format
+from ..views.progress import working
 
 PATH = "/v1/snapshot"
 LOST_SHOWN = 10  # of each kind
@@ -39,6 +40,7 @@ def command() -> None:
 )
 @api_options
 @takes_format
+@working("Saving the snapshot")
 def save(api: ApiClient, form: str, file: Path, stale: bool) -> None:
     """Write a snapshot to FILE. The file appears only when it is complete and verified."""
     from registry.backup.archive import read_archive
@@ -81,6 +83,7 @@ def save(api: ApiClient, form: str, file: Path, stale: bool) -> None:
 )
 @api_options
 @takes_format
+@working("Restoring the snapshot")
 def restore(api: ApiClient, form: str, file: Path, **consents: bool) -> None:
     """Replace the cluster's state with the snapshot in FILE.
 
@@ -156,6 +159,7 @@ def is_stale(api: ApiClient) -> bool:
 @command.command()
 @click.argument("file", type=click.Path(path_type=Path))
 @takes_format
+@working("Reading the snapshot")
 def inspect(form: str, file: Path) -> None:
     """Verify FILE and summarise its content."""
     from registry.backup.archive import read_archive

@@ -8,6 +8,7 @@ from weft.kernel.addresses import join_host_port
 from weft.kernel.errors import Unavailable
 
 from ..client.api import ApiClient
+from ..views.progress import working
 from .checks import ALIVE
 from .finding import Finding, problem, unchecked
 from .queries import QueryClient
@@ -43,6 +44,7 @@ class Overview:
     findings: tuple[Finding, ...] = ()  # unhealthy servers, and what could not be read
 
 
+@working("Asking the servers")
 def read_overview(api: ApiClient) -> Overview:
     """Asks the registry, with queries whose size does not grow with the number of nodes. Raises Unavailable
     if nothing answers at its address."""

@@ -16,8 +16,9 @@ from weft.kernel.escape import printable
 from weft.protocol.change_limits import PROBLEMS_MAX
 
 from ..client.api import ApiClient, ApiError
-from ..views.changes import format_finding
+from ..views.changes import format_entry_count, format_finding
 from ..views.output import say, show_json
+from ..views.progress import working
 from .files import EntryFile, read_folder
 from .own_cluster import cluster_name_warnings
 
@@ -46,7 +47,8 @@ class Folder:
             raise UsageError("--prune needs --owner, because it removes only that owner's entries")
         self._path = path
         self._form = form
-        self.files, errors, unread = read_folder(path)
+        with working(f"Reading {path}"):
+            self.files, errors, unread = read_folder(path)
         self._options = {"Owner": owner, "Prune": prune and not unread}
         if strict:
             errors += (f"{file}: --strict refuses to skip it; convert it or move it away" for file in unread)
@@ -58,11 +60,13 @@ class Folder:
             say(f"warning: {path} has no .hcl or .json file", err=True)
 
     def plan(self, api: ApiClient, since: int | None = None) -> Plan:
-        plan: Plan = self.send(api, "POST", "plan", {"Since": since})
+        with working(f"Planning {format_entry_count(len(self.files))}"):
+            plan: Plan = self.send(api, "POST", "plan", {"Since": since})
         if not plan["Errors"]:
             plan["Warnings"] += cluster_name_warnings(api, self.files)
         return self._add_locations(plan, prints_json=False)
 
+    @working("Validating the entries")
     def check(self) -> Plan:
         from registry.changes.offline import validate_offline
 

@@ -10,6 +10,8 @@ import orjson
 from weft.kernel.escape import printable, printable_json
 from weft.telemetry import journal
 
+from . import progress
+
 UNCHANGED = "unchanged"
 CLIENT_KEY = "weft.api"  # the key of the command's ApiClient in click's `context.meta`
 
@@ -39,7 +41,10 @@ def prints_json[F: Callable[..., Any]](function: F) -> F:
 
 def say(*lines: str, err: bool = False) -> None:
     text = "\n".join(map(printable, lines))
-    click.echo(journal.for_stderr(text, "warning") if err and text.startswith("warning: ") else text, err=err)
+    if err and text.startswith("warning: "):
+        text = journal.for_stderr(text, "warning")
+    with progress.hidden():
+        click.echo(text, err=err)
 
 
 def report(
@@ -55,7 +60,8 @@ def report(
 
 
 def show_json(document: object) -> None:
-    click.echo(printable_json(orjson.dumps(document, option=orjson.OPT_INDENT_2)))
+    with progress.hidden():
+        click.echo(printable_json(orjson.dumps(document, option=orjson.OPT_INDENT_2)))
 
 
 def show_text(value: str | bytes) -> None:
@@ -63,7 +69,8 @@ def show_text(value: str | bytes) -> None:
     if sys.stdout.isatty():
         text = value if isinstance(value, str) else value.decode(errors="backslashreplace")
         value = printable(text, keeps_lines=True)
-    click.echo(value, color=True)
+    with progress.hidden():
+        click.echo(value, color=True)
 
 
 def show_result(form: str, document: object, *lines: str) -> None:
