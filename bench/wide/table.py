@@ -49,6 +49,6 @@ def _growth(small: Json, large: Json) -> str:
         for name in ("command_s", "server_s")
         if large[name] >= NOISE_S and small[name]
     ]
-    if not factors:
+    if not factors or small["failure"] or large["failure"]:
         return ""
     return f"{max(factors):.0f}×" + ", steep" * (max(factors) > STEEP)

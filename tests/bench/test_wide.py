@@ -43,14 +43,17 @@ def test_table_begins_with_the_dearest_case_and_marks_steep_growth():
         return {"wall_s": 10, "command_s": 0.05, "server_s": server_s, "failure": failure}
 
     small = {run.IDLE: spent(0.1), "tiny": spent(0.001), "linear": spent(0.1), "square": spent(0.1)}
-    large = {run.IDLE: spent(1), "tiny": spent(0.09, "why"), "linear": spent(1), "square": spent(10)}
+    large = {run.IDLE: spent(1), "tiny": spent(0.09), "linear": spent(1), "square": spent(10)}
+    small["broken"] = spent(0.001)
+    large["broken"] = spent(0.5, "why")
     assert table.markdown({"100": small, "1000": large}).splitlines()[2:] == [
         "| `square` | 10,000 | 50 | 100 | 10,000 | 50 | 10,000 | 100×, steep |",
         "| `linear` | 10,000 | 50 | 100 | 10,000 | 50 | 1,000 | 10× |",
+        "| `broken` | 10,000 | 50 | 1 | 10,000 | 50 | 500 |  |",
         "| `tiny` | 10,000 | 50 | 1 | 10,000 | 50 | 90 |  |",
         "",
         "The server's CPU includes its upkeep during the wall time: 1% and 10% of a core.",
-        "`tiny` failed with 1000 services: why",
+        "`broken` failed with 1000 services: why",
     ]
 
 
