@@ -19,6 +19,7 @@ from weft.pb.mesh.v1.observe_pb2 import Observation
 
 OWNER = 'service "orders" { policy = "write" }'
 OWNER_WITH_NODES = OWNER + '\nnode_prefix "" { policy = "read" }'
+TEAM = 'service "orders" { policy = "write" intentions = "write" }'
 READER = 'service_prefix "" { policy = "read" }'
 STEP_S = 10
 # Every service of the shop has instances and calls, so none of these is true on any page.
@@ -102,6 +103,20 @@ def test_deny_of_a_hidden_caller_leads_to_the_owners_intentions(tab, shop, enter
     enter("service?name=orders", shop.token_with(OWNER))
     tab.get_by_role("table", name="Callers").get_by_role("link", name="see your intentions").click()
     expect(tab.get_by_role("row", name=re.compile("web.*orders"))).to_contain_text("deny")
+
+
+def test_preview_does_not_call_the_deny_of_a_hidden_caller_harmless(tab, shop, enter):
+    eventually(
+        lambda: shop.api("GET", "mesh/intention-preview?source=web&destination=orders&action=deny")["Edges"],
+        "the history has calls from web",
+    )
+    enter("intentions", shop.token_with(TEAM))
+    tab.get_by_role("button", name="web → orders: allow").click()
+    preview = tab.get_by_role("dialog").locator(".preview")
+    expect(preview).to_contain_text("This would have changed no request.")
+    tab.get_by_label("Action").select_option("deny")
+    expect(preview.locator(".warn")).to_contain_text("This may change calls that are hidden from your token.")
+    expect(preview).not_to_contain_text("changed no request")
 
 
 def test_misspelt_service_has_no_page_and_no_experiment(tab, enter):

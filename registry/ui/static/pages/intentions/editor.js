@@ -7,6 +7,7 @@ import { dialog, inform } from "../../lib/dialog.js";
 import { h, redraw } from "../../lib/dom.js";
 import { field, valuesOf } from "../../lib/form.js";
 import { clock, messageOf, plural, withLocalTimes } from "../../lib/format.js";
+import { isPartial } from "../../lib/hidden.js";
 import { may } from "../../lib/rights.js";
 import { code, facts, notice, toast } from "../../lib/widgets.js";
 import { actionBadge, actionOf, decider, ownerOf, pairName, sourceOf } from "./rules.js";
@@ -176,11 +177,13 @@ async function preview(query) {
     );
   });
   const cuts = impact.Edges.some((edge) => edge.Open);
+  const hidesCalls = isPartial(impact); // the summary leaves them out
   return [
     impact.Warnings?.map((text) => notice("warn", `Warning: ${text}.`)),
     notice(
-      impact.WouldDeny || cuts ? "warn" : "info",
-      h("strong", {}, impact.Summary),
+      impact.WouldDeny || cuts || hidesCalls ? "warn" : "info",
+      h("strong", {}, hidesCalls ? "This may change calls that are hidden from your token." : impact.Summary),
+      hidesCalls && impact.Edges.length > 0 && h("p", {}, `Among the other calls: ${impact.Summary}`),
       h("p", {}, `Based on the calls since ${clock(impact.Since)}.`),
       (effects.length > 1 || cuts) && h("ul", {}, effects),
     ),
