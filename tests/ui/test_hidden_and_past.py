@@ -119,6 +119,16 @@ def test_preview_does_not_call_the_deny_of_a_hidden_caller_harmless(tab, shop, e
     expect(preview).not_to_contain_text("changed no request")
 
 
+def test_owner_opens_the_intentions_of_hidden_upstreams(tab, shop, enter):
+    enter("intentions", shop.token_with(TEAM))
+    dialog = tab.get_by_role("dialog")
+    tab.get_by_role("button", name="orders → stock: allow, by intention").click()
+    expect(dialog).to_contain_text(re.compile("Action.*allow.*may not change the intentions of stock"))
+    submit(tab, "Close")
+    tab.get_by_role("button", name="web → stock: unknown").click()
+    expect(dialog).to_contain_text("may not read the intentions of stock")
+
+
 def test_misspelt_service_has_no_page_and_no_experiment(tab, enter):
     enter("service?name=Payments&tab=experiments")
     expect(tab.locator("h1")).to_have_text("Not found")

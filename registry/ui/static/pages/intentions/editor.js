@@ -10,7 +10,7 @@ import { clock, messageOf, plural, withLocalTimes } from "../../lib/format.js";
 import { isPartial } from "../../lib/hidden.js";
 import { may } from "../../lib/rights.js";
 import { code, facts, notice, toast } from "../../lib/widgets.js";
-import { actionBadge, actionOf, decider, ownerOf, pairName, sourceOf } from "./rules.js";
+import { actionBadge, actionOf, decider, nameOf, ownerOf, pairName, sourceOf } from "./rules.js";
 
 /** @import { Values } from "../../lib/form.js" */
 /** @import { Page } from "../../lib/router.js" */
@@ -39,21 +39,24 @@ const read = (pair) => unless([404], get(EXACT, pair));
  */
 export async function editIntention(page, source, destination) {
   const pair = { source, destination };
-  const [old, readable, writable, listing] = await Promise.all([
-    read(pair),
+  const [readable, writable, listing] = await Promise.all([
     may("intention", destination, "read"),
     may("intention", destination, "write"),
-    get(SUMMARIES),
+    /** @type {Promise<Listing>} */ (get(SUMMARIES)),
   ]);
-  const { action, origin, rule } = decider(listing)(source, destination);
-  const draft = old ?? (await inherited(action, rule));
-  if (page.signal.aborted) return;
   const title = pairName(source, destination);
+  // The owner of the caller may read only the summary.
+  const old = readable
+    ? await read(pair)
+    : (listing.Intentions.find((intention) => nameOf(intention) === title) ?? null);
+  const { action, origin, rule } = decider(listing)(source, destination);
+  const draft = writable && (old ?? (await inherited(action, rule)));
+  if (page.signal.aborted) return;
   const absent =
     !old &&
     readable &&
     h("p", {}, "This pair has no intention of its own. Now: ", actionBadge(action), ` ${origin}.`);
-  if (writable) return open(page, title, { old, draft, listing }, () => pair, absent);
+  if (draft) return open(page, title, { old, draft, listing }, () => pair, absent);
   await inform(
     title,
     absent,
@@ -63,7 +66,10 @@ export async function editIntention(page, source, destination) {
         ["Description", old.Description],
         ["Permissions", old.Permissions && code(JSON.stringify(old.Permissions, null, 2))],
       ]),
-    notice("info", `Your token may not change the intentions of ${destination}.`),
+    notice(
+      "info",
+      `Your token may not ${readable || old ? "change" : "read"} the intentions of ${destination}.`,
+    ),
   );
 }
 

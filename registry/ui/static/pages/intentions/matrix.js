@@ -127,9 +127,11 @@ export function matrix(page, edit) {
    */
   function cell(source, destination, readable) {
     const pair = pairName(source, destination);
-    const { action, origin } = readable
-      ? decide(source, destination)
-      : { action: /** @type {const} */ ("unknown"), origin: "your token may not read it" };
+    // The owner of a caller sees its intentions too, and a pair's own intention beats all others.
+    const { action, origin } =
+      readable || rules.has(pair)
+        ? decide(source, destination)
+        : { action: /** @type {const} */ ("unknown"), origin: "your token may not read it" };
     const control = button(actionBadge(action), () => edit(source, destination));
     control.title = control.ariaLabel = `${pair}: ${action}, ${origin}`;
     control.tabIndex = -1;
