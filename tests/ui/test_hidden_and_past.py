@@ -94,6 +94,7 @@ def test_owner_sees_the_failing_calls_of_hidden_callers(tab, shop, enter):
     visit(tab, shop.ui + "mesh?select=payments&table=true")
     expect(tab.get_by_label("Details")).to_contain_text("The selected service or edge is not in this picture")
     expect(tab.get_by_role("row", name="orders → (hidden upstreams)")).to_contain_text("not visible")
+    expect(tab.locator(".history .axis")).to_contain_text("Calls to visible services")
 
 
 @pytest.mark.long

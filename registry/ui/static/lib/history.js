@@ -3,6 +3,7 @@
 import { get, unless } from "./api.js";
 import { h, redraw, stateful, svg } from "./dom.js";
 import { clock, count, duration, millis, percent, plural, rate } from "./format.js";
+import { isPartial } from "./hidden.js";
 import { markButtons } from "./marks.js";
 
 /** @import { Coverage } from "./traffic.js" */
@@ -163,7 +164,8 @@ export function historyChart(pick) {
    * @param {string} service Empty for all calls.
    * @param {() => string} at
    */
-  async function update({ HistorySince, HistoryUntil }, service, at) {
+  async function update(coverage, service, at) {
+    const { HistorySince, HistoryUntil } = coverage;
     const wanted = `${service} ${HistoryUntil}`;
     if (wanted !== loaded) await load(service);
     [since, until, loaded, chosen] = [
@@ -172,7 +174,8 @@ export function historyChart(pick) {
       wanted,
       toUnix(at()),
     ];
-    subject = service ? `Calls to ${service}` : "All calls";
+    const whole = isPartial(coverage) ? "Calls to visible services" : "All calls";
+    subject = service ? `Calls to ${service}` : whole;
     slider.disabled = !until;
     slider.min = String(since);
     slider.max = String(since + Math.round((until - since) / STEP_S) * STEP_S);
