@@ -130,6 +130,17 @@ def test_owner_opens_the_intentions_of_hidden_upstreams(tab, shop, enter):
     expect(dialog).to_contain_text("may not read the intentions of stock")
 
 
+def test_list_marks_the_intentions_that_have_changed_since_the_chosen_time(tab, shop, enter):
+    shop.intend("orders", "stock", Action="allow", Description="earlier")
+    at = shop.api("GET", "connect/intentions/exact?source=orders&destination=stock")["UpdatedAt"]
+    shop.intend("orders", "shipping", Action="allow", Description="repaired")
+    enter(f"intentions?tab=list&at={at}", shop.token_with(TEAM))
+    expect(tab.get_by_role("row", name="orders → shipping")).to_contain_text("after the chosen time")
+    expect(tab.get_by_role("row", name="orders → stock")).not_to_contain_text("after the chosen time")
+    button(tab, "Leave the past").click()
+    expect(tab.get_by_role("table")).not_to_contain_text("after the chosen time")
+
+
 def test_misspelt_service_has_no_page_and_no_experiment(tab, enter):
     enter("service?name=Payments&tab=experiments")
     expect(tab.locator("h1")).to_have_text("Not found")

@@ -26,14 +26,27 @@ export function retimeLinks(base) {
   }
 }
 
+/** The chosen time in milliseconds, or NaN if there is none. */
+function chosenTime() {
+  const { at } = moment();
+  return /^\d+$/.test(at) ? Number(at) * 1000 : Date.parse(at);
+}
+
+/**
+ * A remark for a present value that may have been another at the chosen time.
+ * @param {string} changedAt
+ */
+export const changedSince = (changedAt) =>
+  Date.parse(changedAt) > chosenTime() &&
+  h("small", { class: "remark" }, `changed at ${clock(changedAt)}, after the chosen time`);
+
 /**
  * Says above the page which time it shows, if the user has chosen one.
  * @param {import("./router.js").Page} page
  */
 export function showMoment(page) {
-  const { at } = moment();
-  const date = new Date(/^\d+$/.test(at) ? Number(at) * 1000 : at);
-  if (!at || Number.isNaN(date.getTime())) return redraw(byId("moment"));
+  const date = new Date(chosenTime());
+  if (Number.isNaN(date.getTime())) return redraw(byId("moment"));
   const isToday = date.toDateString() === new Date().toDateString();
   const when = isToday ? clock(date.getTime()) : date.toLocaleString("en-GB");
   const text = page.showsPast

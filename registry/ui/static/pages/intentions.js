@@ -3,6 +3,7 @@
 import { ApiError, get } from "../lib/api.js";
 import { LIST_POLL_MS, listServices } from "../lib/catalog.js";
 import { h, redraw } from "../lib/dom.js";
+import { changedSince } from "../lib/moment.js";
 import { tabs } from "../lib/router.js";
 import { table } from "../lib/table.js";
 import { button, heading, time } from "../lib/widgets.js";
@@ -66,7 +67,11 @@ function list(page, edit) {
       cell: (intention) =>
         button(nameOf(intention), () => edit(sourceOf(intention), intention.DestinationName), "link"),
     },
-    { title: "Action", value: actionOf, cell: (intention) => actionBadge(actionOf(intention)) },
+    {
+      title: "Action",
+      value: actionOf,
+      cell: (intention) => [actionBadge(actionOf(intention)), changedSince(intention.UpdatedAt)],
+    },
     { title: "Description", value: (intention) => intention.Description },
     { title: "Owner", optional: true, value: (intention) => intention.owner },
     { title: "Precedence", numeric: true, value: (intention) => intention.Precedence },
