@@ -19,6 +19,7 @@ from weft.pb.mesh.v1.observe_pb2 import Observation
 
 OWNER = 'service "orders" { policy = "write" }'
 OWNER_WITH_NODES = OWNER + '\nnode_prefix "" { policy = "read" }'
+TEAM = 'service "orders" { policy = "write" intentions = "write" }'
 READER = 'service_prefix "" { policy = "read" }'
 STEP_S = 10
 # Every service of the shop has instances and calls, so none of these is true on any page.
@@ -93,6 +94,7 @@ def test_owner_sees_the_failing_calls_of_hidden_callers(tab, shop, enter):
     visit(tab, shop.ui + "mesh?select=payments&table=true")
     expect(tab.get_by_label("Details")).to_contain_text("The selected service or edge is not in this picture")
     expect(tab.get_by_role("row", name="orders → (hidden upstreams)")).to_contain_text("not visible")
+    expect(tab.locator(".history .axis")).to_contain_text("Calls to visible services")
 
 
 @pytest.mark.long
@@ -102,6 +104,41 @@ def test_deny_of_a_hidden_caller_leads_to_the_owners_intentions(tab, shop, enter
     enter("service?name=orders", shop.token_with(OWNER))
     tab.get_by_role("table", name="Callers").get_by_role("link", name="see your intentions").click()
     expect(tab.get_by_role("row", name=re.compile("web.*orders"))).to_contain_text("deny")
+
+
+def test_preview_does_not_call_the_deny_of_a_hidden_caller_harmless(tab, shop, enter):
+    eventually(
+        lambda: shop.api("GET", "mesh/intention-preview?source=web&destination=orders&action=deny")["Edges"],
+        "the history has calls from web",
+    )
+    enter("intentions", shop.token_with(TEAM))
+    tab.get_by_role("button", name="web → orders: allow").click()
+    preview = tab.get_by_role("dialog").locator(".preview")
+    expect(preview).to_contain_text("This would have changed no request.")
+    tab.get_by_label("Action").select_option("deny")
+    expect(preview.locator(".warn")).to_contain_text("This may change calls that are hidden from your token.")
+    expect(preview).not_to_contain_text("changed no request")
+
+
+def test_owner_opens_the_intentions_of_hidden_upstreams(tab, shop, enter):
+    enter("intentions", shop.token_with(TEAM))
+    dialog = tab.get_by_role("dialog")
+    tab.get_by_role("button", name="orders → stock: allow, by intention").click()
+    expect(dialog).to_contain_text(re.compile("Action.*allow.*may not change the intentions of stock"))
+    submit(tab, "Close")
+    tab.get_by_role("button", name="web → stock: unknown").click()
+    expect(dialog).to_contain_text("may not read the intentions of stock")
+
+
+def test_list_marks_the_intentions_that_have_changed_since_the_chosen_time(tab, shop, enter):
+    shop.intend("orders", "stock", Action="allow", Description="earlier")
+    at = shop.api("GET", "connect/intentions/exact?source=orders&destination=stock")["UpdatedAt"]
+    shop.intend("orders", "shipping", Action="allow", Description="repaired")
+    enter(f"intentions?tab=list&at={at}", shop.token_with(TEAM))
+    expect(tab.get_by_role("row", name="orders → shipping")).to_contain_text("after the chosen time")
+    expect(tab.get_by_role("row", name="orders → stock")).not_to_contain_text("after the chosen time")
+    button(tab, "Leave the past").click()
+    expect(tab.get_by_role("table")).not_to_contain_text("after the chosen time")
 
 
 def test_misspelt_service_has_no_page_and_no_experiment(tab, enter):
