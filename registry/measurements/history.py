@@ -231,11 +231,14 @@ def chunks_for_service(block: Block, service: str) -> list[Chunk]:
 
 
 def sum_block(block: Block, service: str, may_read: Callable[[str], bool]) -> Steps[Figures]:
-    """Sums the calls to `service` (or to all, if empty) whose callee passes `may_read`."""
+    """Sums the calls to `service` (or to all, if empty) of which one end passes `may_read`."""
     parts = []
     for chunk in chunks_for_service(block, service):
         columns = block.columns(chunk)
-        wanted = [service in ("", called) and may_read(called) for called in columns["destination"]]
+        pairs = zip(columns["source"], columns["destination"], strict=True)
+        wanted = [
+            service in ("", called) and (may_read(called) or may_read(caller)) for caller, called in pairs
+        ]
         columns = filter_rows(columns, wanted)
         parts.append(
             merge_figures(list(map(Figures, *(columns[name] for name in Figures._fields), strict=False)))

@@ -20,6 +20,7 @@ from weft.pb.mesh.v1.observe_pb2 import Observation
 OWNER = 'service "orders" { policy = "write" }'
 OWNER_WITH_NODES = OWNER + '\nnode_prefix "" { policy = "read" }'
 TEAM = 'service "orders" { policy = "write" intentions = "write" }'
+GATEKEEPER = 'service "orders" { policy = "read" intentions = "write" }'
 READER = 'service_prefix "" { policy = "read" }'
 STEP_S = 10
 # Every service of the shop has instances and calls, so none of these is true on any page.
@@ -94,7 +95,7 @@ def test_owner_sees_the_failing_calls_of_hidden_callers(tab, shop, enter):
     visit(tab, shop.ui + "mesh?select=payments&table=true")
     expect(tab.get_by_label("Details")).to_contain_text("The selected service or edge is not in this picture")
     expect(tab.get_by_role("row", name="orders → (hidden upstreams)")).to_contain_text("not visible")
-    expect(tab.locator(".history .axis")).to_contain_text("Calls to visible services")
+    expect(tab.locator(".history .axis")).to_contain_text("Calls of visible services")
 
 
 @pytest.mark.long
@@ -111,7 +112,7 @@ def test_preview_does_not_call_the_deny_of_a_hidden_caller_harmless(tab, shop, e
         lambda: shop.api("GET", "mesh/intention-preview?source=web&destination=orders&action=deny")["Edges"],
         "the history has calls from web",
     )
-    enter("intentions", shop.token_with(TEAM))
+    enter("intentions", shop.token_with(GATEKEEPER))
     tab.get_by_role("button", name="web → orders: allow").click()
     preview = tab.get_by_role("dialog").locator(".preview")
     expect(preview).to_contain_text("This would have changed no request.")

@@ -11,7 +11,6 @@ from weft.protocol.dead_ends import describe_dead_end
 from weft.protocol.peers import split_qualified
 
 from ...acl.access import Access
-from ...acl.authorizer import Authorizer
 from ...changes import warnings
 from ...changes.access.finding import Finding, Level, States, format_findings
 from ...changes.access.streams import MAY_BE_HTTP, measured_stream_findings
@@ -35,7 +34,7 @@ from ..mesh.traffic_view import data_start_note, render_coverage
 from .methods import denial_warnings, render_matches
 from .proposal import Proposal
 from .risks import edit_risks, overwrite_risks, unmeasured_services
-from .views import caller_name, visible_source
+from .views import caller_name, visible_effects, visible_source
 
 FLOWS_SHOWN = 100
 _EFFECTS = {
@@ -103,8 +102,8 @@ async def forecast(call: Call, plan: Plan, proposal: Proposal | None) -> config.
         for flow in reach.flows
         if flow[:2] not in decided
     )
-    flows = await compute_in_slices(_visible_effects(call.caller.may, touched))
-    effects = await compute_in_slices(_visible_effects(call.caller.may, reach.effects)) + flows[:FLOWS_SHOWN]
+    flows = await compute_in_slices(visible_effects(call.caller.may, touched))
+    effects = await compute_in_slices(visible_effects(call.caller.may, reach.effects)) + flows[:FLOWS_SHOWN]
     matches, method_notes = await compute_in_slices(render_matches(call, plan))
     own_notes = _coverage_notes(call, effects, has_others=bool(others), has_matches=bool(matches))
     notes = render_coverage(call, recent.hour, *own_notes, *method_notes)["Notes"]
@@ -128,21 +127,6 @@ async def forecast(call: Call, plan: Plan, proposal: Proposal | None) -> config.
     return shown
 
 
-def _visible_effects(may: Authorizer, effects: Iterable[Effect]) -> Steps[list[Effect]]:
-    """Returns the plan's effects on calls that the token may see, summed by source, destination and action.
-
-    Callers that the token may not read are merged under one placeholder name, or left out.
-    """
-    rows: dict[tuple[str, ...], Effect] = {}
-    for effect in effects:
-        if source := visible_source(may, effect):
-            key = source, effect.destination, effect.action
-            had = rows.get(key) or Effect(source, effect.destination, 0, effect.action, 0)
-            rows[key] = had._replace(requests=had.requests + effect.requests, open=had.open + effect.open)
-        yield
-    return list(rows.values())
-
-
 def _collect_warnings(
     call: Call, plan: Plan, reach: Impact, recent: RecentTraffic
 ) -> Steps[list[config.Finding]]:
@@ -164,7 +148,7 @@ def _collect_warnings(
             )
         )
     )
-    denied = yield from _visible_effects(call.caller.may, reach.denied)
+    denied = yield from visible_effects(call.caller.may, reach.denied)
     text = "this denies callers of the last hour:"
     cut = (Finding(Level.STRICTER, text, f"{effect.source} → {effect.destination}") for effect in denied)
     texts[:0] = format_findings(cut, Level.STRICTER)

@@ -7,6 +7,7 @@ from weft.kernel.durations import format_duration
 from weft.kernel.outcomes import OUTSIDE
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.findings import Finding, grounds
+from weft.protocol.hidden_services import HIDDEN_CALLERS
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
@@ -22,7 +23,6 @@ from ..http import can_read
 FIELDS_MAX = 30_000  # later entries of a diff have no fields, so that a follower can pass the response on
 ENTRIES_NAMED = 5
 BLIND_NAMED = 20
-HIDDEN_CALLERS = "(hidden callers)"
 
 
 def render_diffs(revisions: Iterable[Revision]) -> Steps[list[answers.EntryChange]]:
@@ -122,3 +122,18 @@ def caller_name(may: Authorizer, source: str, destination: str) -> str:
 def visible_source(may: Authorizer, effect: Effect) -> str:
     may_know = effect.action == "touched" or may.allows_intention(effect.destination, Access.READ)
     return caller_name(may, effect.source, effect.destination) if may_know else ""
+
+
+def visible_effects(may: Authorizer, effects: Iterable[Effect]) -> Steps[list[Effect]]:
+    """Returns the effects on calls that the token may see, summed by source, destination and action.
+
+    Callers that the token may not read are merged under one placeholder name, or left out.
+    """
+    rows: dict[tuple[str, ...], Effect] = {}
+    for effect in effects:
+        if source := visible_source(may, effect):
+            key = source, effect.destination, effect.action
+            had = rows.get(key) or Effect(source, effect.destination, 0, effect.action, 0)
+            rows[key] = had._replace(requests=had.requests + effect.requests, open=had.open + effect.open)
+        yield
+    return list(rows.values())

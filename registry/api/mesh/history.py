@@ -38,7 +38,7 @@ GAP_MIN_S = 0.01  # a gap that ends with a step must not spill into the next one
     IN_HANDLER,
     answers.TrafficHistory,
     Rights("`service:read` on the service, or without one on some service"),
-    Sees("the calls to the services that it may read"),
+    Sees("the calls from and to the services that it may read"),
     ONLY,
     at_leader,
 )
@@ -68,7 +68,7 @@ async def get_history(call: Call) -> Reply:
         totals = await store.series((service, may), blocks, service, may_read)
     notes = (
         data_start_note(call) if now - aggregator.collecting_since_s < HOUR_S else "",
-        "" if reads_all or service else "This counts only the calls to services that the token may read.",
+        "" if reads_all or service else "This counts only the calls of services that the token may read.",
         QUANTILES_NOTE,
     )
     points = [_render_point(call, *block_and_total) for block_and_total in zip(blocks, totals, strict=True)]

@@ -12,10 +12,10 @@ from ...changes.access.finding import Level, States, format_findings
 from ...measurements.history import HOUR_S, STEP_S
 from ...measurements.preview import ACTIONS, NO_CUTS, Change, Effect, apply_change, predict_effects, summary
 from ...observe.traffic import compute_in_slices
+from ..changes.views import visible_effects, visible_source
 from ..connect.intention_requests import DESTINATION, SOURCE
 from ..connect.intentions import MAY_READ
 from ..connect.warnings import visible_findings, xds_proxies
-from ..http import can_read
 from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call
@@ -44,7 +44,9 @@ BLIND_NOTES = (
     IN_HANDLER,
     answers.IntentionPreview,
     MAY_READ,
-    Sees("an edge with `service:read` on both services"),
+    Sees(
+        "an edge with `service:read` on both services; with `service:write`, also hidden callers"
+    ),
     SOURCE,
     DESTINATION,
     _ACTION,
@@ -67,7 +69,8 @@ async def preview(call: Call) -> Reply:
     after = apply_change(state, change)
     prediction = predict_effects(state, after, totals, open_calls, call.parts.default_allow)
     everything = await compute_in_slices(prediction)
-    visible = call.read_filter.filter(everything, _is_readable)
+    counted = call.read_filter.filter(everything, _is_counted)
+    visible = await compute_in_slices(visible_effects(call.caller.may, counted))
     uncut = (
         {service for service, _ in await xds_proxies(call)}
         if any(effect.open for effect in visible)
@@ -81,7 +84,7 @@ async def preview(call: Call) -> Reply:
         note = f"The history holds only {span.span_s / 60:.0f} minutes." if is_cut else data_start_note(call)
     coverage = render_coverage(call, span, note)
     if not call.caller.may.allows_all("service", Access.READ):
-        coverage["Notes"].append("This counts only the services that the token may read.")
+        coverage["Notes"].append("This counts only the calls that the token may see.")
     access = await visible_findings(call, States(state, after), [(SERVICE_INTENTIONS, change.destination)])
     coverage["Notes"] += BLIND_NOTES
     shown: answers.IntentionPreview = {
@@ -112,6 +115,5 @@ def _count_requests(effects: list[Effect], action: str) -> int:
     return sum(effect.requests for effect in effects if effect.action == action)
 
 
-def _is_readable(may: Authorizer, effect: Effect) -> bool:
-    sees_calls = can_read.mesh_service(may, effect.source) and can_read.mesh_service(may, effect.destination)
-    return sees_calls and may.allows_intention(effect.destination, Access.READ)
+def _is_counted(may: Authorizer, effect: Effect) -> bool:
+    return bool(visible_source(may, effect))

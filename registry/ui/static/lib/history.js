@@ -174,7 +174,7 @@ export function historyChart(pick) {
       wanted,
       toUnix(at()),
     ];
-    const whole = isPartial(coverage) ? "Calls to visible services" : "All calls";
+    const whole = isPartial(coverage) ? "Calls of visible services" : "All calls";
     subject = service ? `Calls to ${service}` : whole;
     slider.disabled = !until;
     slider.min = String(since);

@@ -75,8 +75,17 @@ async def test_service_has_its_own_totals_now_and_in_its_history(owner, incident
     assert [pick(route, "Source", "Requests") for route in found["Routes"]] == [("(hidden callers)", 100)]
     assert [service["Name"] for service in (await owner.get("graph"))["Services"]] == ["shop"]
     await owner.mesh.passes(10)
-    for path in "history", "history?service=shop":
-        assert sum(point["Requests"] for point in (await owner.get(path))["Points"]) == 100
+    for path, calls in ("history", 130), ("history?service=shop", 100):
+        assert sum(point["Requests"] for point in (await owner.get(path))["Points"]) == calls
+
+
+async def test_preview_of_an_intention_counts_hidden_callers(owner, incident):
+    for source in "alpha", "zulu":
+        path = f"/v1/connect/intentions/exact?source={source}&destination=shop"
+        await owner.client.call("DELETE", path, X_Consul_Token=owner.management)
+    await owner.mesh.passes(10)
+    found = await owner.get("intention-preview?source=*&destination=shop&action=deny")
+    assert found["Summary"] == "This would have denied 100 requests from (hidden callers)."
 
 
 @pytest.mark.parametrize("path", ["graph?service=", "picture?focus=", "picture?search="])

@@ -385,8 +385,8 @@ async def test_traffic_views_filter_services_nodes_and_hosts_by_acls(guarded):
         for path in ("graph?all", "picture?idle", "service/orders?", "history?", preview):
             status, _, body = await guarded.client.call("GET", f"/v1/mesh/{path}&{query}")
             assert status == 200 and b"secret" not in body and b"n1" not in body, (path, query)
-    for path in ("history", "history?service=orders"):
-        assert (await guarded.get(path))["Points"][0]["Requests"] == 110
+    for path, calls in ("history", 119), ("history?service=orders", 110):
+        assert (await guarded.get(path))["Points"][0]["Requests"] == calls
     assert (await guarded.get("graph"))["RefusedHosts"] == [
         {"Source": "web", "Host": "a.test:443", "Requests": 4}
     ]
