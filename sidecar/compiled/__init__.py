@@ -18,7 +18,7 @@ TWIN = "sidecar.h2.octets"  # this module is compiled from its own .pyx file ins
 _BY_PACKAGE = {
     "h2": "octets primitives block codec fields placement table decoder encoder varying "
     "abuse outbox stream windows flow connection",
-    "http1": "message decoder encoder reader",
+    "http1": "message shared_heads decoder encoder reader",
     "policy": "timeouts hashing hedging split tokens verdicts score instance_health",
     "telemetry": "stats",
     "proxy": "exchange tracing upstream connector pool start request_state route_action "

@@ -6,6 +6,7 @@ digits of the length. llhttp and `strict` validate the stable rest, so they alon
 stable rest mostly repeats, so the decoder memoises the result.
 """
 
+from collections.abc import Hashable
 from typing import Final
 
 from ..h2.block import CONTENT_TYPE, IN_EXTRA, IN_HEAD, LENGTH, NO_EXTRA, Block, Extra, Field, Head
@@ -21,6 +22,7 @@ from .errors import BadMessage
 from .heads import read_request, read_response, read_trailers
 from .hop_by_hop import ClassifiedFields, classify_fields, is_keep_alive
 from .message import Message
+from .shared_heads import SharedHeads
 
 # Replaces any positive length in the cache key, because the exact number does not affect validation.
 _SOME_LENGTH: Final = b"content-length: 1"
@@ -37,7 +39,7 @@ NO_TRAILERS = frozenset(
 
 
 class Decoder(BlockDecoder):
-    __slots__ = ("_authority", "_by_stable", "_placement", "list_max", "requests")
+    __slots__ = ("_authority", "_by_stable", "_caller", "_placement", "_shared", "list_max", "requests")
 
     def __init__(
         self,
@@ -57,6 +59,13 @@ class Decoder(BlockDecoder):
         self._authority = authority
         self._placement: Placement = placement_of(promoted)
         self._by_stable: dict[bytes, Message] = {}
+        self._shared: SharedHeads | None = None
+        self._caller: Hashable = None
+
+    def share_heads(self, shared: SharedHeads, caller: Hashable) -> None:
+        """Shares parsed heads, and their plans, with the decoders that are given an equal `caller`."""
+        self._shared = shared
+        self._caller = caller, self._authority
 
     def set_head_fields(self, reads: frozenset[bytes]) -> None:
         self._placement = placement_of(reads)
@@ -100,7 +109,7 @@ class Decoder(BlockDecoder):
         stable = b"\r\n".join(stable_lines)
         cached: Message | None = self._by_stable.get(stable)
         if cached is None:
-            cached = self._decode_stable(stable, length != b"")
+            cached = self._look_up_or_decode(stable, length != b"")
         if cached.head.size + size > self.list_max:
             raise self._too_large_error()
         message = cached.with_extra(extra)
@@ -128,6 +137,19 @@ class Decoder(BlockDecoder):
     def _too_large_error(self) -> BadMessage:
         return BadMessage(f"the header fields are over {self.list_max} bytes", 431)
 
+    def _look_up_or_decode(self, stable: bytes, has_extra_length: bool) -> Message:
+        if len(stable) > STABLE_BYTES_MAX:
+            return self._decode_stable(stable, has_extra_length)
+        message: Message | None = None if self._shared is None else self._shared.get(self._caller, stable)
+        if message is None:
+            message = self._decode_stable(stable, has_extra_length)
+            if self._shared is not None:
+                self._shared.put(self._caller, stable, message)
+        if len(self._by_stable) >= STABLE_MAX:
+            self._by_stable.clear()
+        self._by_stable[stable] = message
+        return message
+
     def _decode_stable(self, raw: bytes, has_extra_length: bool) -> Message:
         message: Message
         fields, message = _parse_request(raw, self._authority) if self.requests else _parse_response(raw)
@@ -138,10 +160,6 @@ class Decoder(BlockDecoder):
             message.head = request_head(tuple(fields)) if self.requests else response_head(tuple(fields))
         except StreamFault as fault:
             raise BadMessage(fault.reason) from None
-        if len(raw) <= STABLE_BYTES_MAX:
-            if len(self._by_stable) >= STABLE_MAX:
-                self._by_stable.clear()
-            self._by_stable[raw] = message
         return message
 
     def _decode_trailers(self, raw: bytes) -> Message:

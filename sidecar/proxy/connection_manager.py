@@ -17,6 +17,7 @@ from ..h2.errors import ErrorCode
 from ..h2.frames import rst_stream
 from ..h2.outbox import Outbox
 from ..h2.settings import APP_CALLER_STREAMS_MAX, HEADER_LIST_BYTES_MAX, STREAMS_MAX
+from ..http1.shared_heads import SharedHeads
 from ..policy.grpc_web import GRPC
 from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.pins import Pin
@@ -24,9 +25,10 @@ from ..policy.tunnels import TunnelCleaner
 from ..telemetry.stats import Direction, Telemetry
 from . import max_forwards
 from .cuts import report_cut
-from .detect import DetectedProtocol, Sniffer
+from .detect import SILENCE_S, DetectedProtocol, Sniffer
 from .downstream import HEAD_FIELDS, Downstream
 from .exchange import Destination, Exchange, Plan
+from .waiting import Waiting
 
 CONNECTIONS_MAX = 16_384  # the default of `MaxInboundConnections`
 PLANS_MAX = 1024  # cached plans per listener; a full cache is emptied
@@ -44,6 +46,7 @@ class ConnectionManager:
         self.telemetry = telemetry
         self.epoch: object = object()  # a new epoch invalidates all cached plans
         self._plans: dict[Hashable, Plan] = {}
+        self.shared_heads = SharedHeads()
         self.head_fields = HEAD_FIELDS  # fields that plans depend on; always decoded into the head
         self.reserved_headers: frozenset[bytes] = frozenset()  # only a sidecar may set these, in trailers too
         self.connections: set[Downstream] = set()
@@ -55,7 +58,7 @@ class ConnectionManager:
         self.header_list_max = HEADER_LIST_BYTES_MAX
         self.authority = b""  # the :authority of TCP streams, and of HTTP/1.0 requests without Host
         self.shutting_down = False  # the process is ending, so even new connections are drained
-        self.sniffing: set[Sniffer] = set()  # connections whose protocol is not detected yet
+        self.sniffing = Waiting[Sniffer](SILENCE_S)  # connections whose protocol is not detected yet
         self.emptied: asyncio.Event | None = None  # set when the last connection has gone
         self.conn_stats = telemetry.connections(self.direction, self.peer_kind)
         self.observer: Callable[[Exchange], None] | None = None  # for tracing, access logs and taps
@@ -122,6 +125,7 @@ class ConnectionManager:
         reads = HEAD_FIELDS | names
         if reads != self.head_fields:
             self.head_fields = reads
+            self.shared_heads.clear()
             for conn in self.connections:
                 conn.decoder.set_head_fields(reads)
 
@@ -173,14 +177,16 @@ class ConnectionManager:
     def caller_key(self, conn: Downstream) -> Hashable:
         """Returns a key for all the properties of a connection on which routing decisions (plans) depend.
 
-        Connections with equal keys share their cached plans, as many callers reconnect for each request. With
-        None, the connection shares no plan.
+        Connections with equal keys share their cached plans and parsed HTTP/1.1 heads, as many callers
+        reconnect for each request. With None, the connection shares nothing. The key of an HTTP/1.1
+        connection must not change after `admit`.
         """
         return None
 
     def clear_plan_cache(self) -> None:
         self.epoch = object()
         self._plans.clear()
+        self.shared_heads.clear()
 
     def build_plan(self, conn: Downstream, head: Head) -> Plan:
         raise NotImplementedError

@@ -7,6 +7,7 @@ from enum import Enum
 from typing import cast
 
 from ..h2.frames import PREFACE
+from .waiting import Waiting
 
 # An unfinished line of this length counts as HTTP/1.1 if it begins like a request line.
 LINE_BYTES_MAX = 16 * 1024
@@ -70,17 +71,15 @@ class Sniffer(asyncio.Protocol):
     `sniffing` holds all waiting sniffers. It needs no limit, as none waits longer than SILENCE_S.
     """
 
-    def __init__(self, choose: Choose, sniffing: set[Sniffer]) -> None:
+    def __init__(self, choose: Choose, sniffing: Waiting[Sniffer]) -> None:
         self._choose = choose
         self._sniffing = sniffing
         self._data = b""
         self._transport: asyncio.Transport | None = None
-        self._timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._sniffing.add(self)
-        self._timer = asyncio.get_running_loop().call_later(SILENCE_S, self._on_timeout)
 
     def data_received(self, data: bytes) -> None:
         self._data += data
@@ -95,24 +94,18 @@ class Sniffer(asyncio.Protocol):
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._stop()
+        self._sniffing.pop(self, None)
 
     def abort(self) -> None:
         if self._transport is not None:
             self._transport.abort()
 
-    def _on_timeout(self) -> None:
+    def on_timeout(self) -> None:
         detected = guess_protocol(self._data)
         self._switch_to(DetectedProtocol.SILENT if detected is DetectedProtocol.OTHER else detected)
 
-    def _stop(self) -> None:
-        self._sniffing.discard(self)
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
     def _switch_to(self, detected: DetectedProtocol) -> asyncio.Protocol | None:
-        self._stop()
+        self._sniffing.pop(self, None)
         transport, self._transport = self._transport, None
         if transport is None or transport.is_closing():
             return None

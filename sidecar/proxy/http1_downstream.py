@@ -113,6 +113,8 @@ class Http1Downstream(Downstream):
         if not self.manager.admit(self):
             self.closing = True
             self.aio.abort()
+        elif caller := self.manager.caller_key(self):
+            cast(Decoder, self.decoder).share_heads(self.manager.shared_heads, caller)
 
     def data_received(self, data: bytes) -> None:
         outbox = self.outbox

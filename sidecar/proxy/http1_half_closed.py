@@ -28,8 +28,9 @@ def has_gone(transport: asyncio.BaseTransport) -> bool:
         return True
     poll = select.poll()
     poll.register(transport.get_extra_info("socket"), select.POLLIN | select.POLLRDHUP)
+    ready = poll.poll(0)
     # Unread bytes may be a large body, behind which the caller's kernel still holds the EOF.
-    return any(not is_peer_reading(transport, default=events == select.POLLIN) for _, events in poll.poll(0))
+    return bool(ready) and not is_peer_reading(transport, default=ready[0][1] == select.POLLIN)
 
 
 def is_peer_reading(transport: asyncio.BaseTransport, *, default: bool = False) -> bool:

@@ -163,6 +163,30 @@ def showing(leaf):
     return context
 
 
+@pytest.mark.invariant("caches")
+async def test_new_connections_share_a_head_only_from_one_address_and_without_certificate(edge):
+    async def seen(tls):
+        return (await edge.get(headers={"connection": "close"}, tls=tls)).seen("client-cert")
+
+    domain = Domain("a.weft", datetime.now(UTC))
+    clients = {"FrontendValidation": {"CACertificates": domain.root_pem.decode(), "Optional": True}}
+    await edge.write(gateway(listener(edge.port, "shop", TLS=clients)))
+    shared = edge.engines["edge"].ports[edge.port].main.shared_heads
+    ann, bob = showing(domain.leaf()), showing(domain.leaf())
+    assert await seen(ann) != await seen(bob)
+    assert not shared.messages
+    assert await seen(True) == await seen(True) == []
+    assert len(shared.messages) == 1
+    assert len(await seen(ann)) == 1
+
+    await edge.write(gateway(listener(edge.port), **LISTED))
+    for address in (b"203.0.113.7", b"203.0.113.8", b"203.0.113.7"):
+        assert b'"%b"' % address in await said(edge, V1.replace(b"203.0.113.7", address))
+    assert len(edge.engines["edge"].ports[edge.port].main.shared_heads.messages) == 2
+    await edge.write(route(rule("/other")))
+    assert b" 404 " in await said(edge, V1)
+
+
 async def test_only_clients_with_certificate_from_trusted_ca_connect_and_stay_connected(edge):
     async def trust(*domains, **more):
         clients = {"CACertificates": b"".join(it.root_pem for it in domains).decode(), **more}

@@ -14,6 +14,7 @@ from sidecar.config.traffic import Route
 from sidecar.h2.frames import PREFACE
 from sidecar.proxy import detect
 from sidecar.proxy.silent_clients import AwaitedRequest
+from sidecar.proxy.waiting import Waiting
 from sidecar.telemetry.stats import OUTCOME
 from tests.sidecar.proxy.upgrades import OK, Seen
 from tests.support.data_plane.http1 import Pair, aiohttp_app, calling, pair, raw_app
@@ -32,7 +33,7 @@ ONLY_HTTP = ("a router", "permissions", "http", "grpc")
 
 @pytest.fixture(autouse=True)
 def _short_silence(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(detect, "SILENCE_S", 0.02)
+    monkeypatch.setattr("sidecar.proxy.connection_manager.SILENCE_S", 0.02)
 
 
 @contextlib.asynccontextmanager
@@ -138,7 +139,7 @@ async def test_idle_client_does_not_block_drain() -> None:
 
 
 async def test_ten_thousand_idle_clients_are_not_dropped() -> None:
-    sniffing: set[detect.Sniffer] = set()
+    sniffing = Waiting(detect.SILENCE_S)
     transport = Mock(spec=asyncio.Transport)
     for _ in range(10_000):
         detect.Sniffer(lambda _: None, sniffing).connection_made(transport)
