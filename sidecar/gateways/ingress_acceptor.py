@@ -14,7 +14,8 @@ from ..policy.proxy_protocol import Addresses, read_header
 from ..proxy.client_hello import Hello, server_name
 from ..proxy.cuts import report_cut
 from ..proxy.detect import switch_protocol
-from ..proxy.listener import TLS_HANDSHAKE_S
+from ..proxy.tls_layer import HANDSHAKE_S
+from ..proxy.waiting import Waiting
 from .ingress_manager import IngressManager
 from .ingress_tls import HANDSHAKES_MAX
 
@@ -30,7 +31,7 @@ class Acceptor:
     by_sni: HostTable[IngressManager] | None
 
     def __init__(self) -> None:
-        self.waiting: dict[_Inspector, None] = {}  # oldest first
+        self.waiting = Waiting[_Inspector](HANDSHAKE_S)
 
     def configure(self, managers: Sequence[IngressManager]) -> None:
         self.main = min(managers, key=lambda manager: manager.port.server_name)
@@ -49,7 +50,6 @@ class Acceptor:
 
 class _Inspector(asyncio.Protocol):
     _transport: asyncio.Transport
-    _timer: asyncio.TimerHandle
 
     def __init__(self, acceptor: Acceptor) -> None:
         self._acceptor = acceptor
@@ -59,8 +59,6 @@ class _Inspector(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         waiting = self._acceptor.waiting
-        late = f"the client's first bytes took over {TLS_HANDSHAKE_S:g} s"
-        self._timer = asyncio.get_running_loop().call_later(TLS_HANDSHAKE_S, self._refuse, late)
         if not self._source_ip():  # it is gone already, as after a health check
             self.abort()
             return
@@ -69,7 +67,10 @@ class _Inspector(asyncio.Protocol):
             return
         if len(waiting) >= HANDSHAKES_MAX:
             next(iter(waiting))._refuse(f"over {HANDSHAKES_MAX} connections await their first bytes")
-        waiting[self] = None
+        waiting.add(self)
+
+    def on_timeout(self) -> None:
+        self._refuse(f"the client's first bytes took over {HANDSHAKE_S:g} s")
 
     def _source_ip(self) -> str:
         return str((self._transport.get_extra_info("peername") or ("",))[0])
@@ -132,7 +133,6 @@ class _Inspector(asyncio.Protocol):
         self._stop()
 
     def _stop(self) -> None:
-        self._timer.cancel()
         self._acceptor.waiting.pop(self, None)
 
 

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Hashable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from weft.kernel.outcomes import OUTSIDE
 from weft.proxy_rules.headers import REBASING
@@ -34,6 +34,8 @@ from ..proxy.outbound import OutboundManager
 from ..proxy.route_action import source_ip
 from ..proxy.silent_clients import AwaitedRequest
 from ..proxy.tcp import TcpDownstream, connect_message, socket_addresses
+from ..proxy.tls_layer import HANDSHAKE_S
+from ..proxy.waiting import Waiting
 from ..telemetry.counters import INGRESS_CONNECTIONS
 from ..telemetry.stats import Direction
 from .cleaned_tcp import CleanedTcpDownstream
@@ -59,7 +61,7 @@ class IngressManager(ConnectionManager):
         super().__init__(engine.outbox, engine.app, engine.telemetry)
         self.engine = engine
         self.port = port
-        self.handshakes: dict[TlsConnection, None] = {}  # oldest first
+        self.handshakes = Waiting[TlsConnection](HANDSHAKE_S)
         self._service = engine.snapshot.identity.service
         self.authority = self._service.encode()
         self._refused = self.telemetry.series(self.direction, OUTSIDE, self._service)
@@ -164,7 +166,9 @@ class IngressManager(ConnectionManager):
 
     def accept(self) -> asyncio.BaseProtocol:
         if self.port.tls is not None:
-            return TlsConnection(self._contexts, self) if self._contexts else Refused()
+            return cast(
+                asyncio.Protocol, TlsConnection(self._contexts, self) if self._contexts else Refused()
+            )
         return self.protocol_for(None) if self.port.is_tcp else self.sniff(self._choose_protocol)
 
     def _choose_protocol(self, detected: DetectedProtocol) -> asyncio.Protocol:

@@ -10,8 +10,7 @@ from ..config.snapshot import Address
 from ..lifecycle.sockets import BACKLOG, Binder, address_of
 from .dial import TLS_SHUTDOWN_S
 from .socket_options import tune_socket
-
-TLS_HANDSHAKE_S = 10.0
+from .tls_layer import HANDSHAKE_S
 
 
 class Refused(asyncio.Protocol):
@@ -59,7 +58,7 @@ class Listener:
             sock=bound.dup(),
             ssl=tls,
             backlog=BACKLOG,
-            ssl_handshake_timeout=TLS_HANDSHAKE_S if tls else None,
+            ssl_handshake_timeout=HANDSHAKE_S if tls else None,
             ssl_shutdown_timeout=TLS_SHUTDOWN_S if tls else None,
         )
 

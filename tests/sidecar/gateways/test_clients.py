@@ -101,6 +101,14 @@ async def test_untrusted_malformed_or_missing_proxy_header_is_rejected(edge):
     assert (await said(edge, V1)).startswith(b"HTTP/1.1 400 ")
 
 
+async def test_client_that_never_finishes_its_proxy_header_is_cut_off(edge):
+    await edge.write(gateway(listener(edge.port), **LISTED))
+    edge.engines["edge"].ports[edge.port].waiting.limit_s = 0.01
+    with capture_logs() as logs:
+        assert await said(edge, V1[:10], b"") == b""
+    assert any("first bytes took over" in line.get("problem", "") for line in logs)
+
+
 @pytest.mark.parametrize("host", ["", "shop.test"])
 async def test_load_balancer_health_check_is_not_logged_as_rejection(edge, host):
     await edge.write(gateway(listener(edge.port, *["shop"] * bool(host)), **LISTED))

@@ -147,14 +147,15 @@ async def test_tcp_within_tls_can_be_half_closed(edge):
 
 
 async def test_stalled_handshakes_do_not_block_new_clients(edge, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(edge.engines["edge"].ports[edge.port].main.handshakes, "limit_s", 0.01)
+        async with calling(edge.port) as (reader, _):
+            assert await reader.read() == b""
     monkeypatch.setattr("sidecar.gateways.ingress_tls.HANDSHAKES_MAX", 1)
     async with calling(edge.port) as (reader, _):
         await until(lambda: edge.engines["edge"].ports[edge.port].main.handshakes)
         assert (await edge.get(tls=True)).status == 200
         assert not edge.engines["edge"].ports[edge.port].main.handshakes
-    monkeypatch.setattr("sidecar.gateways.ingress_tls.TLS_HANDSHAKE_S", 0.01)
-    async with calling(edge.port) as (reader, _):
-        assert await reader.read() == b""
 
 
 async def test_grpc_streaming_works_and_unrouted_call_gets_unimplemented(edge):
