@@ -22,7 +22,7 @@ _BY_PACKAGE = {
     "policy": "timeouts hashing hedging split tokens verdicts score instance_health",
     "telemetry": "stats",
     "proxy": "exchange tracing upstream connector pool start request_state route_action "
-    "inbound_filters downstream unframed http1_downstream http1_upstream tcp tls_layer",
+    "inbound_filters downstream unframed http1_downstream http1_upstream tcp tls_layer mesh_tls",
 }
 MODULES = tuple(
     f"sidecar.{package}.{name}" for package, names in _BY_PACKAGE.items() for name in names.split()

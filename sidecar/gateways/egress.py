@@ -30,7 +30,6 @@ from ..proxy.endpoint import Endpoint
 from ..proxy.engine import Engine
 from ..proxy.exchange import Plan
 from ..proxy.inbound import InboundManager
-from ..proxy.inbound_ports import AfterHandshake
 from ..proxy.listener_set import INBOUND, ListenerSpec
 from ..proxy.peer import called_port
 from ..proxy.pool import Pool
@@ -114,8 +113,7 @@ class EgressEngine(Engine):
     def _listener_specs(self, snapshot: Snapshot) -> dict[str, ListenerSpec]:
         self._tls.server.sni_callback = self._on_server_name
         tls = self._tls.server_for(split_port(name)[1] for name in self._linked)
-        spec = ListenerSpec(snapshot.inbound.listen, lambda: AfterHandshake(self._choose_manager), tls)
-        return {INBOUND: spec}
+        return {INBOUND: self._mesh_listener(snapshot, tls, self._choose_manager)}
 
     def _on_server_name(self, handshake: object, name: str | None, _context: object) -> int | None:
         name = self._by_target.get(name, name)

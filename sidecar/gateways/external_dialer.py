@@ -12,7 +12,8 @@ from weft.kernel.errors import ConfigError
 
 from ..config.gateways import OutsideTls
 from ..config.snapshot import Address
-from ..proxy.dial import TLS_SHUTDOWN_S, PlainDialer
+from ..proxy.dial import PlainDialer
+from ..proxy.mesh_tls import SHUTDOWN_S
 from ..proxy.socket_options import tune_socket
 from ..proxy.upstream import Upstream
 
@@ -42,7 +43,7 @@ class TlsDialer(PlainDialer):
                 address.port,
                 ssl=context,
                 server_hostname=self._tls.server_name or address.host,
-                ssl_shutdown_timeout=TLS_SHUTDOWN_S,
+                ssl_shutdown_timeout=SHUTDOWN_S,
             )
         except (ssl.SSLError, UnicodeError) as error:
             self._log_once("TLS to the service failed; check CAFile and SNI", error)

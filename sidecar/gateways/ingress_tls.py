@@ -15,7 +15,7 @@ from ..config.ingress import Certificate, PortTls
 from ..proxy import small_reads
 from ..proxy.client_hello import Hello, server_name
 from ..proxy.cuts import report_cut
-from ..proxy.tls_layer import HANDSHAKE_S, TlsLayer
+from ..proxy.tls_layer import HANDSHAKE_S, INCOMING, OUTGOING, TlsLayer
 from .client_certificates import UNREADABLE, ClientCertificate, ClientPolicy, client_certificate
 from .ingress_sessions import Sessions
 
@@ -92,25 +92,25 @@ class TlsConnection(TlsLayer):
             next(iter(handshakes))._fail("too_many")
         handshakes.add(self)
 
-    def prepare_session(self, data: bytes) -> bool:
+    def prepare_session(self, data: bytes) -> bytes | None:
         """Picks the certificate by the SNI. We parse the hello ourselves, because `sni_callback` would print
         tracebacks for non-ASCII names."""
         if self._hello is None:
-            return True
+            return data
+        hello = self._hello = self._hello + data
         sessions = self._contexts.only
         if sessions is None:
-            self._hello += data
-            name = server_name(self._hello)
+            name = server_name(hello)
             if name is Hello.PENDING:
-                return False
+                return None
             sni = name if isinstance(name, str) else ""
             sessions = self._contexts.pick_by_sni(sni, self._manager.engine.wall())
         if sessions is None:
             self._fail("no_certificate")
-            return False
+            return None
         self._hello = None
-        self.session = sessions.accept(self.incoming, self.outgoing, self._manager.outbox.clock())
-        return True
+        self.session = sessions.accept(INCOMING, OUTGOING, self._manager.outbox.clock())
+        return hello
 
     def on_handshake(self) -> asyncio.Protocol | None:
         if self._contexts.clients.roots_pem and not self._read_client_cert():

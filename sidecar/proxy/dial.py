@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from typing import cast
 
 from weft.identity.spiffe import SpiffeId
 from weft.identity.svid import UntrustedPeer
@@ -10,13 +11,13 @@ from weft.kernel.clock import Clock
 
 from ..config.snapshot import Address
 from ..control_plane.identity import TlsContexts
+from .mesh_tls import ClientTls
 from .peer import Peer, verify_handshake
 from .socket_options import tune_socket
 from .upstream import Upstream
 
 # The default SNI, a placeholder. Only gateways read the SNI; sidecars identify each other by SPIFFE id.
 SERVER_NAME = "weft.internal"
-TLS_SHUTDOWN_S = 1.0
 EXPIRED = "the certificate of this sidecar has expired; check that it reaches a server"
 FULL_BACKLOG_PAUSE_S = 0.05
 
@@ -62,15 +63,18 @@ class MtlsDialer:
     async def dial(self, address: Address, upstream: Upstream) -> None:
         if self._tls().not_after <= self._clock.wall():
             upstream.connect_error = EXPIRED  # the peer will close after our handshake, without an alert
+        layer = ClientTls(self._tls().client_for(self._port), upstream.sni or SERVER_NAME, upstream)
         transport, _ = await dialling.create_connection(
-            lambda: upstream,
-            address.host,
-            address.port,
-            ssl=self._tls().client_for(self._port),
-            server_hostname=upstream.sni or SERVER_NAME,
-            ssl_shutdown_timeout=TLS_SHUTDOWN_S,
+            lambda: cast(asyncio.Protocol, layer), address.host, address.port
         )
         tune_socket(transport.get_extra_info("socket"), tls=True)
+        try:
+            error = await layer.handshake
+        except asyncio.CancelledError:
+            transport.abort()
+            raise
+        if error is not None:
+            raise error
 
     def verify_peer(self, transport: asyncio.BaseTransport) -> Peer | None:
         peer = verify_handshake(transport, self._tls(), self._clock.wall(), self._port)

@@ -3,8 +3,9 @@
 import asyncio
 import contextlib
 import random
+import ssl
 from collections import ChainMap
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import cast
 
@@ -45,6 +46,7 @@ from .inbound_ports import InboundPorts
 from .internal_downstream import InternalDownstream
 from .listener import Refused
 from .listener_set import INBOUND, ListenerSet, ListenerSpec
+from .mesh_tls import ChooseManager, ServerTls
 from .mirror import MirrorSender
 from .outbound import OutboundManager
 from .peer_connector import PeerConnector
@@ -58,7 +60,9 @@ from .service_health import ServiceHealth
 from .sidecar_pool import SidecarPool
 from .target_pool import TargetPool
 from .timers import Timers
+from .tls_layer import HANDSHAKE_S
 from .upstream import Upstream as UpstreamConnection
+from .waiting import Waiting
 
 TICK_S = 1.0
 TLS_GRACE_S = 0.3  # a drain lasts at least this long, for handshakes at a listener that was just replaced
@@ -113,6 +117,7 @@ class Engine:
             self.apps, self.inbound.liveness, self.outbox, self._tasks, self._app_ports.set_app_health
         )
         self._listeners = ListenerSet(binder or Sockets(), self._tasks, telemetry)
+        self.handshakes = Waiting[ServerTls](HANDSHAKE_S)  # of other proxies
         self._plaintext = PlaintextListeners(self._app_ports, self._tasks, self._update_listeners)
         self.mirror = MirrorSender(self.outbox, telemetry, snapshot.identity.service)
         self.health = ServiceHealth(self.outbox)
@@ -197,6 +202,8 @@ class Engine:
         for downstream in self._internal_downstreams():
             downstream.cancel_all()
         await self._tasks.close()
+        for handshake in list(self.handshakes):
+            handshake.abort()
         for manager in self._managers():
             manager.abort_undetected()
         for limit in self._app_ports.limits():
@@ -371,7 +378,7 @@ class Engine:
 
     def _listener_specs(self, snapshot: Snapshot) -> dict[str, ListenerSpec]:
         tls = self._tls.server_for(self._app_ports.by_name)
-        wanted = {INBOUND: ListenerSpec(snapshot.inbound.listen, self._app_ports.accept, tls)}
+        wanted = {INBOUND: self._mesh_listener(snapshot, tls, self._app_ports.choose_manager)}
         for name, upstream in snapshot.upstreams.items():
             if upstream.has_listener:
                 wanted[name] = ListenerSpec(upstream.listen, self.outbound[name].accept)
@@ -384,6 +391,10 @@ class Engine:
         if snapshot.egress is not None:
             wanted[EGRESS] = ListenerSpec(snapshot.egress.listen, self.egress.accept, shared=True)
         return wanted | self._plaintext.specs([spec.address for spec in wanted.values()])
+
+    def _mesh_listener(self, snapshot: Snapshot, tls: ssl.SSLContext, choose: ChooseManager) -> ListenerSpec:
+        accept = cast(Callable[[], asyncio.BaseProtocol], partial(ServerTls, tls, self.handshakes, choose))
+        return ListenerSpec(snapshot.inbound.listen, accept, tls=True)
 
     def _accept_redirected(self, upstream: str) -> asyncio.BaseProtocol:
         if endpoints := self.sinks.use_upstream(upstream):

@@ -2,26 +2,12 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import cast
 
 from ..config.snapshot import Inbound
-from .detect import switch_protocol
 from .inbound import InboundManager
 from .peer import called_port
 from .pool import Pool
 from .request_limit import RequestLimit
-
-
-class AfterHandshake(asyncio.Protocol):
-    """Hands a TLS connection to the manager that `choose` picks. None refuses the connection."""
-
-    def __init__(self, choose: Callable[[asyncio.BaseTransport], InboundManager | None]) -> None:
-        self._choose = choose
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        manager = self._choose(transport)
-        conn = cast(asyncio.Protocol, manager.accept()) if manager else None
-        switch_protocol(cast(asyncio.Transport, transport), conn, b"")
 
 
 class InboundPorts:
@@ -45,8 +31,8 @@ class InboundPorts:
         for manager in self.managers():
             yield from manager.app.all
 
-    def accept(self) -> asyncio.BaseProtocol:
-        return AfterHandshake(lambda transport: self.by_name.get(called_port(transport)))
+    def choose_manager(self, transport: asyncio.BaseTransport) -> InboundManager | None:
+        return self.by_name.get(called_port(transport))
 
     def set_app_health(self, trouble: str) -> None:
         self._unhealthy_reason = trouble

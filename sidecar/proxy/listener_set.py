@@ -1,7 +1,6 @@
 """Keeps the listeners of a process equal to those that its configuration wants."""
 
 import asyncio
-import ssl
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import NamedTuple
@@ -31,7 +30,7 @@ log = structlog.get_logger(__name__)
 class ListenerSpec(NamedTuple):
     address: Address
     accept: Callable[[], asyncio.BaseProtocol]
-    tls: ssl.SSLContext | None = None
+    tls: bool = False  # its callers are proxies
     shared: bool = False  # another sidecar of this machine may serve the port in our place
 
 
@@ -119,12 +118,10 @@ class ListenerSet:
     async def _listen(self, name: str, wanted: ListenerSpec) -> None:
         if existing := self._bound.get(name):
             existing.accept = partial(self._accept, wanted.accept)
-            if existing.tls is not wanted.tls:
-                await existing.rotate_tls(wanted.tls)
             if existing.declared == wanted.address:
                 return
         listener = Listener(wanted.address, partial(self._accept, wanted.accept), self._binder)
-        await listener.start(wanted.tls)
+        await listener.start(tls=wanted.tls)
         if existing:
             existing.close()
         if name in self._wanted:

@@ -52,8 +52,6 @@ def verify_handshake(transport: asyncio.BaseTransport, tls: TlsContexts, now: fl
         no_port = f"the instance has no port {port}"
         raise UntrustedPeer(no_port if port else "the peer does not speak HTTP/2 (ALPN h2)")
     chain = peer_chain(ssl_object)
-    # Free the transport's decoded copy of the certificate. It is unused, and takes 1 kB per connection.
-    (transport.get_extra_info("peercert") or {}).clear()
     proven = tls.peer(chain)
     return Peer(
         proven.identity,

@@ -1,7 +1,7 @@
 # Hot path: bench/floor.py
 """TLS between a socket and a protocol, for the mesh and the ingress.
 
-The event loop's own TLS takes 14 kB more for each connection, and has no bound on handshakes under way. It
+The event loop's own TLS takes 17 kB more for each connection, and has no bound on handshakes under way. It
 also ends both directions at once, which cuts off the answer of a TCP service.
 """
 
@@ -12,6 +12,11 @@ from typing import Any, Final, cast
 HANDSHAKE_S = 10.0  # the time limit of a client, from its connect to the end of its handshake
 RECORD_BYTES: Final = 16 * 1024  # the largest plaintext of a TLS record (RFC 8446, 5.1)
 
+# Every session wraps these two buffers. Its own would take 5 kB, and would never shrink after a large read or
+# write. Each call that reads or writes through a session is followed by `_empty_buffers`, whatever it raises.
+INCOMING: Final = ssl.MemoryBIO()
+OUTGOING: Final = ssl.MemoryBIO()
+
 
 class TlsLayer:
     """The socket's `asyncio.Protocol`, and the inner protocol's `asyncio.Transport`.
@@ -19,23 +24,22 @@ class TlsLayer:
     Only `close` and `write_eof` send close_notify. So the peer can tell an abort from a complete stream.
     """
 
-    __slots__ = ("incoming", "inner", "outgoing", "read_ended", "session", "socket", "write_ended")
+    __slots__ = ("inner", "read_ended", "session", "socket", "unsent", "write_ended")
 
     socket: asyncio.Transport
     session: ssl.SSLObject
 
     def __init__(self) -> None:
-        self.incoming = ssl.MemoryBIO()
-        self.outgoing = ssl.MemoryBIO()
+        self.unsent = b""  # records that wait for `flush`
         self.inner: asyncio.Protocol | None = None  # None during the handshake
         self.read_ended = False
         self.write_ended = False
 
     # --- hooks for subclasses ------------------------------------------------------------------------
 
-    def prepare_session(self, data: bytes) -> bool:
-        """Called with each read of the handshake. Returns whether `session` is set."""
-        return True
+    def prepare_session(self, data: bytes) -> bytes | None:
+        """Gets each read of the handshake. Returns the bytes for `session`, or None until that is set."""
+        return data
 
     def on_handshake(self) -> asyncio.Protocol | None:
         """Returns the protocol that serves the connection. None aborts it."""
@@ -53,14 +57,12 @@ class TlsLayer:
     def data_received(self, data: bytes) -> None:
         if self.read_ended:  # RFC 8446, 6.1: what follows close_notify is ignored
             return
-        self.incoming.write(data)
         is_new = self.inner is None
-        if is_new and not self.prepare_session(data):
+        received: bytes | None = self.prepare_session(data) if is_new else data
+        if received is None:
             return
         try:
-            if is_new:
-                self.session.do_handshake()
-            plain = self._decrypt()
+            plain = self._decrypt(received)
         except ssl.SSLWantReadError:
             self.flush()
             return
@@ -80,18 +82,36 @@ class TlsLayer:
         if self.read_ended:
             self._forward_eof()
 
-    def _decrypt(self) -> bytes:
-        """Decrypts all complete records, so that none is stuck here while reading is paused."""
+    def _decrypt(self, data: bytes) -> bytes:
+        """Decrypts all complete records, so that none is stuck here while reading is paused.
+
+        Raises SSLWantReadError during the handshake, and SSLError.
+        """
+        try:
+            INCOMING.write(data)
+            if self.inner is None:
+                self.session.do_handshake()
+            return self._read_records()
+        finally:
+            self._empty_buffers()
+
+    def _read_records(self) -> bytes:
         parts: list[bytes] = []
         try:
-            while self.incoming.pending and not self.read_ended:
+            while INCOMING.pending and not self.read_ended:
                 parts.append(self.session.read(RECORD_BYTES))
                 self.read_ended = not parts[-1]
-        except ssl.SSLWantReadError:
+        except ssl.SSLWantReadError:  # the session keeps an incomplete record itself
             pass
         except ssl.SSLZeroReturnError:
             self.read_ended = True
         return b"".join(parts)
+
+    def _empty_buffers(self) -> None:
+        if INCOMING.pending:  # it came after close_notify or an error
+            INCOMING.read()
+        if OUTGOING.pending:
+            self.unsent += OUTGOING.read()
 
     def eof_received(self) -> bool:
         """Treats EOF as a normal end, because many clients send no close_notify. In the mesh, only HTTP/2's
@@ -123,27 +143,28 @@ class TlsLayer:
     # --- as the inner protocol's transport -----------------------------------------------------------
 
     def write(self, data: bytes) -> None:
-        if self.write_ended or self.socket.is_closing():
+        if self.write_ended:
             return
         try:
             self.session.write(data)
         except ssl.SSLError:
             self.abort()
-        else:
-            self.socket.write(self.outgoing.read())
+        finally:
+            self._empty_buffers()
+        self.flush()
 
     def flush(self) -> None:
-        """Sends what TLS itself has to say."""
-        if self.outgoing.pending:
-            data = self.outgoing.read()
-            if not self.write_ended and not self.socket.is_closing():
-                self.socket.write(data)
+        data, self.unsent = self.unsent, b""
+        if data and not self.write_ended and not self.socket.is_closing():
+            self.socket.write(data)
 
     def send_close_notify(self) -> None:
-        try:  # noqa: SIM105  # `suppress` costs 1 µs
+        try:
             self.session.unwrap()
         except ssl.SSLError:  # the peer's close_notify has not come
             pass
+        finally:
+            self._empty_buffers()
         self.flush()
         self.write_ended = True
 

@@ -25,12 +25,12 @@ async def test_error_names_port_in_use(mesh: EngineMesh) -> None:
         port = other.getsockname()[1]
         listener = Listener(Address("127.0.0.1", port), asyncio.Protocol, Sockets())
         with pytest.raises(PortTaken, match=f"127.0.0.1:{port} is taken by another process"):
-            await listener.start(None)
+            await listener.start()
 
 
 async def test_binding_non_local_address_fails() -> None:
     with pytest.raises(EnvironmentProblem, match=r"failed to listen on 192\.0\.2\.1:80"):
-        await Listener(Address("192.0.2.1", 80), asyncio.Protocol, Sockets()).start(None)
+        await Listener(Address("192.0.2.1", 80), asyncio.Protocol, Sockets()).start()
 
 
 @pytest.mark.invariant("loopback")
@@ -50,7 +50,7 @@ async def test_upstream_unix_socket_gets_configured_file_mode(
     wire.headers(1, end=True)
     assert (await wire.over(1)).blocks[-1]["grpc-status"] == "0"
     with pytest.raises(PortTaken):
-        await Listener(Address(path=str(path)), asyncio.Protocol, Sockets()).start(None)
+        await Listener(Address(path=str(path)), asyncio.Protocol, Sockets()).start()
     wire.close()
     await web.close()
     assert not path.exists()
