@@ -6,7 +6,7 @@ Each connection uses HTTP/2 over mTLS, goes straight to the second proxy, and ha
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -14,16 +14,15 @@ from . import procfs
 from .pair import Pair, Start
 from .processes import Child, start_backend
 from .results import Json
-from .run import PAIRS
 
 CONNECTIONS = 1000
 
 
-def compare(progress: Callable[[str], None]) -> Json:
+def compare(pairs: Mapping[str, Start], progress: Callable[[str], None]) -> Json:
     """Side -> the memory of its second proxy. Raises BenchError."""
     found = {}
-    for name in ("weft", "envoy"):
-        before, after = _measure(PAIRS[name])
+    for name, start in pairs.items():
+        before, after = _measure(start)
         progress(f"idle connections, {name}: {before:.1f} MB, then {after:.1f} MB")
         kb_each = (after - before) * 1000 / CONNECTIONS
         found[name] = {

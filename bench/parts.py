@@ -132,6 +132,13 @@ def _footprint(settings: Settings) -> Json:
     return settings.guard.round(lambda: footprint.measure(1, settings.before, settings.progress))
 
 
+def _idle_connections(settings: Settings) -> Json:
+    pairs = {side: run.PAIRS[side] for side in ("weft", "envoy")}
+    if settings.before:
+        pairs["before"] = partial(mesh.start, weft=settings.weft_before())
+    return idle.compare(pairs, settings.progress)
+
+
 def _pairs(settings: Settings) -> int:
     """A feature's samples are short, so it gets more of them."""
     return 2 * settings.count - 1
@@ -189,9 +196,7 @@ def _listed(found: Json) -> str:
 # In the order of a run. The footprint comes before the fleets, which leave this process large.
 PARTS: dict[str, Part] = {
     "footprint": Part(_footprint, footprint.markdown, 1.4, before="instead"),
-    "connections": Part(
-        lambda settings: idle.compare(settings.progress), _listed, 0.3, peers=(envoy.version,)
-    ),
+    "connections": Part(_idle_connections, _listed, 0.3, peers=(envoy.version,), before="beside"),
     **{name: _workload(name) for name in WORKLOADS},
     "features": Part(
         _features,

@@ -1,4 +1,4 @@
-# Hot path: bench/floor.py
+# Hot path: bench/run.py
 """Both ends of a TLS connection between proxies.
 
 The contexts of `weft.identity.tls` set the version and forbid resumption. The inner protocol checks the

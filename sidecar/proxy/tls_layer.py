@@ -1,4 +1,4 @@
-# Hot path: bench/floor.py
+# Hot path: bench/ingress.py
 """TLS between a socket and a protocol, for the mesh and the ingress.
 
 The event loop's own TLS takes 17 kB more for each connection, and has no bound on handshakes under way. It
