@@ -18,11 +18,11 @@ TWIN = "sidecar.h2.octets"  # this module is compiled from its own .pyx file ins
 _BY_PACKAGE = {
     "h2": "octets primitives block codec fields placement table decoder encoder varying "
     "abuse outbox stream windows flow connection",
-    "http1": "message decoder encoder reader",
+    "http1": "message shared_heads decoder encoder reader",
     "policy": "timeouts hashing hedging split tokens verdicts score instance_health",
     "telemetry": "stats",
     "proxy": "exchange tracing upstream connector pool start request_state route_action "
-    "inbound_filters downstream unframed http1_downstream http1_upstream tcp",
+    "inbound_filters downstream unframed http1_downstream http1_upstream tcp tls_layer mesh_tls",
 }
 MODULES = tuple(
     f"sidecar.{package}.{name}" for package, names in _BY_PACKAGE.items() for name in names.split()

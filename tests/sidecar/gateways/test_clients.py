@@ -101,6 +101,14 @@ async def test_untrusted_malformed_or_missing_proxy_header_is_rejected(edge):
     assert (await said(edge, V1)).startswith(b"HTTP/1.1 400 ")
 
 
+async def test_client_that_never_finishes_its_proxy_header_is_cut_off(edge):
+    await edge.write(gateway(listener(edge.port), **LISTED))
+    edge.engines["edge"].ports[edge.port].waiting.limit_s = 0.01
+    with capture_logs() as logs:
+        assert await said(edge, V1[:10], b"") == b""
+    assert any("first bytes took over" in line.get("problem", "") for line in logs)
+
+
 @pytest.mark.parametrize("host", ["", "shop.test"])
 async def test_load_balancer_health_check_is_not_logged_as_rejection(edge, host):
     await edge.write(gateway(listener(edge.port, *["shop"] * bool(host)), **LISTED))
@@ -161,6 +169,30 @@ def showing(leaf):
     with memory_file(leaf.chain_pem + leaf.key_pem) as path:
         context.load_cert_chain(path)
     return context
+
+
+@pytest.mark.invariant("caches")
+async def test_new_connections_share_a_head_only_from_one_address_and_without_certificate(edge):
+    async def seen(tls):
+        return (await edge.get(headers={"connection": "close"}, tls=tls)).seen("client-cert")
+
+    domain = Domain("a.weft", datetime.now(UTC))
+    clients = {"FrontendValidation": {"CACertificates": domain.root_pem.decode(), "Optional": True}}
+    await edge.write(gateway(listener(edge.port, "shop", TLS=clients)))
+    shared = edge.engines["edge"].ports[edge.port].main.shared_heads
+    ann, bob = showing(domain.leaf()), showing(domain.leaf())
+    assert await seen(ann) != await seen(bob)
+    assert not shared.messages
+    assert await seen(True) == await seen(True) == []
+    assert len(shared.messages) == 1
+    assert len(await seen(ann)) == 1
+
+    await edge.write(gateway(listener(edge.port), **LISTED))
+    for address in (b"203.0.113.7", b"203.0.113.8", b"203.0.113.7"):
+        assert b'"%b"' % address in await said(edge, V1.replace(b"203.0.113.7", address))
+    assert len(edge.engines["edge"].ports[edge.port].main.shared_heads.messages) == 2
+    await edge.write(route(rule("/other")))
+    assert b" 404 " in await said(edge, V1)
 
 
 async def test_only_clients_with_certificate_from_trusted_ca_connect_and_stay_connected(edge):
