@@ -40,13 +40,17 @@ class Before(NamedTuple):
 
 
 def measure_before(reports: Reports, span_s: float) -> Before:
-    """Counts all that may be the harm which the step is to end, since that harm began."""
+    """Counts all that may be the harm which the step is to end, since that harm began.
+
+    A step can come before any caller has reported. The called side then stands in, or it would go unchecked.
+    """
+    span_s = max(1, min(span_s, CHECK_S))
+    inbound = all(edge.inbound for edge in reports(span_s))
 
     def last(seconds: float) -> Calls:
-        sent = _sent(reports(seconds))
-        return _as_calls(sent, sent.refused + sent.redirected)
+        seen = _one_side(reports(seconds), inbound=inbound)
+        return _as_calls(seen, seen.refused + seen.redirected)
 
-    span_s = max(1, min(span_s, CHECK_S))
     calls = last(span_s)
     half_s = span_s
     while (half_s := half_s // 2) >= 1:
@@ -101,7 +105,7 @@ class Check:
         return calls.ended > 0 and calls.share(FAILED).value <= self._before.calls.share(FAILED).value
 
     def _seen(self, reports: Reports, span_s: float) -> Calls:
-        sent = _sent(reports(span_s))
+        sent = _one_side(reports(span_s), inbound=False)
         return _as_calls(sent, sent.refused if self._counts_refusals else 0)
 
 
@@ -119,8 +123,8 @@ def _is_worse(new: Calls, old: Calls) -> bool:
     return _judge(new, old).result is Result.WORSE
 
 
-def _sent(reports: Mapping[Edge, Tally]) -> Tally:
-    return Tally.merge(tally for edge, tally in reports.items() if not edge.inbound)
+def _one_side(reports: Mapping[Edge, Tally], *, inbound: bool) -> Tally:
+    return Tally.merge(tally for edge, tally in reports.items() if edge.inbound == inbound)
 
 
 def _as_calls(sent: Tally, others: int) -> Calls:

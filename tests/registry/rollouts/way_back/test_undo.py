@@ -87,6 +87,17 @@ async def test_route_never_stays_without_the_allow_that_it_needs(shop, is_stoppe
     assert await shop.get("entries") == (changed if is_stopped else before)
 
 
+@pytest.mark.parametrize(("after", "outcome"), [(GOOD, "undone"), (BAD, "stuck")])
+async def test_undo_is_checked_even_if_it_precedes_the_first_report_of_a_caller(shop, after, outcome):
+    number = await shop.apply(resolver("v2"), Watch="1m", Strict=True)
+    await shop.run(1, lambda: shop.received(SOME_BAD))
+    found = await watch(shop, number)
+    assert (found["Outcome"], found.get("Checking")) == ("undone", True)
+    await shop.run(13, lambda: shop.both(after))
+    found = await watch(shop, number)
+    assert (found["Outcome"], found.get("Checking")) == (outcome, None)
+
+
 async def test_retry_is_put_back_if_callers_fare_worse_without_it(shop):
     number = await harmful(shop, router(NumRetries=1))
     await shop.run(13, lambda: shop.both({200: 3, 500: 17}))
