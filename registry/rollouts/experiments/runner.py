@@ -67,6 +67,10 @@ def evaluate_stop_condition(
     recent = evaluate(SPAN_S)
     if recent.is_known or not aggregator.instance_tallies(watched, QUIET_SPAN_S):
         return recent
+    # Instances are counted one by one only while they are watched, so a busy service looks quiet at first.
+    received = [tally for edge, tally in aggregator.calls_to({watched}, SPAN_S).items() if edge.inbound]
+    if evaluate_condition(condition, service, received, delays=delays).is_known:
+        return recent
     longer = evaluate(QUIET_SPAN_S)
     return longer if longer.is_known else recent
 

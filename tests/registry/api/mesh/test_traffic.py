@@ -278,6 +278,16 @@ async def test_stop_condition_on_quiet_service_looks_further_back(mesh, calls, i
     assert reason == "error-rate of orders is 100% (limit: error-rate>20%)" * is_met
 
 
+async def test_stop_condition_on_busy_service_ignores_the_failures_of_an_earlier_experiment(mesh):
+    orders = await mesh.sidecar("orders")
+    await start(mesh.client, StopIf=["error-rate>20%"])
+    assert "is 100%" in await watched(mesh, 1, lambda: orders.tells(told(by("web", failed=30))))
+    unwatched = [(INBOUND.without_reporter, tally({200: 10}))]
+    await watched(mesh, 12, lambda: mesh.aggregator.add_calls(iter(unwatched)))
+    await start(mesh.client, StopIf=["error-rate>20%"])
+    assert await watched(mesh, 1) == ""
+
+
 async def test_lost_measurement_report_shows_in_graph_and_stops_chaos_experiment(mesh):
     follower, link = follower_of(mesh)
     await mesh.passes(10)
