@@ -437,7 +437,7 @@ def _log_progress(rows: Iterator[ListedCanary], *, err: bool) -> ListedCanary:
 @click.option(
     "--only", default="", metavar="SUBSET", help="Do nothing unless the last canary was for this version."
 )
-@click.option("--force", is_flag=True, help="Roll back even if the old version has no healthy instance.")
+@click.option("--force", is_flag=True, help="Roll back even if the old version is not known to serve.")
 @api_options
 @takes_format
 def rollback(api: ApiClient, form: str, service: str, reason: str, only: str, force: bool) -> None:

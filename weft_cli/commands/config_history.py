@@ -52,7 +52,7 @@ def diff(api: ApiClient, form: str, number: int) -> None:
 
 @click.command()
 @_number
-@click.option("--force", is_flag=True, help="Undo even if the old destination has no healthy instance.")
+@click.option("--force", is_flag=True, help="Undo even if the old destination is not known to serve.")
 @note_option
 @enforced_option
 @api_options

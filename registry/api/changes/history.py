@@ -3,12 +3,13 @@
 A reader sees only the entries that it may read, and only the changes that have such an entry.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Annotated, TypedDict
 
 from weft.answers import config as answers
 from weft.answers.marks import MAY_BE_EMPTY
+from weft.protocol.findings import Finding
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
@@ -159,7 +160,7 @@ async def _plan_undo(call: Call, state: State, change: Change) -> Plan:
 
 
 class UndoOptions(TypedDict):
-    Force: Annotated[bool, "Undo even if the old destination has no healthy instance."]
+    Force: Annotated[bool, "Undo even if the old destination is not known to serve."]
 
 
 @ROUTES.add(
@@ -187,7 +188,9 @@ async def undo(call: Call, body: Annotated[UndoOptions, MAY_BE_EMPTY]) -> Reply:
     number = 0
     if plan.revisions:
         if not body["Force"]:
-            await require_destination(call, plan, NO_DESTINATION, "use --force")
+            await require_destination(
+                call, plan, NO_DESTINATION, "use --force", _leaders_findings(state, change)
+            )
         command = plan.command()
         command.undoes = change.number
         done = await call.parts.writer.propose(partial(apply_entries, body=command))
@@ -195,6 +198,13 @@ async def undo(call: Call, body: Annotated[UndoOptions, MAY_BE_EMPTY]) -> Reply:
     kept = [views.render_entry(revision) for revision in revisions if is_irreversible(state, revision)]
     header = await warnings.plan_warnings(call, plan, _harm_warnings(state, change) if number else [])
     return call.json(answers.Undone(Number=number, Kept=kept), header)
+
+
+def _leaders_findings(state: State, change: Change) -> Sequence[Finding]:
+    """Returns what the watch has found of this change, or of the one that it has put back."""
+    undone = state[CHANGES].get((change.undoes,))
+    watch = state[CHANGE_WATCHES].get((undone.undoes if undone else change.number,))
+    return watch.findings if watch else ()
 
 
 def _may_undo(rights: Authorizer, state: State, change: Change) -> Steps[bool]:

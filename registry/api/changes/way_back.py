@@ -1,6 +1,9 @@
 """Refuses an operator's rollback or undo that would move calls to a place that cannot serve them."""
 
+from collections.abc import Sequence
+
 from weft.kernel.codes import Code
+from weft.protocol.findings import Finding, Kind
 
 from ...changes.access.compare import access_changes
 from ...changes.access.finding import Level
@@ -11,18 +14,25 @@ from ...rollouts.way_back.destinations import Destination, find_move
 from ...rollouts.way_back.runner import can_serve
 from ..http.handling import Call
 
+_WAS_WORSE = "callers fared worse when the leader went back there"
+
 
 async def require_destination(
-    call: Call, plan: Plan, problem: str, remedy: str, *needed: Destination
+    call: Call, plan: Plan, problem: str, remedy: str, findings: Sequence[Finding], *needed: Destination
 ) -> None:
     """Raises Conflict, unless the plan takes access away or restores a guard, which must never wait.
 
-    A route that leads nowhere either way holds up nothing, but the `needed` places must serve in any case.
+    `findings` are those of the leader's own attempt, if it has made one. A route that leads nowhere either
+    way holds up nothing, but the `needed` places must serve in any case.
     """
     move = await compute_in_slices(find_move(plan.before, plan.after, plan.writes, None))
-    if await can_serve(plan.after, {*move.destinations, *needed}, call.parts.server.proxies):
+    if not await can_serve(plan.after, {*move.destinations, *needed}, call.parts.server.proxies):
+        remedy = f"start one, or {remedy}"
+    elif findings and findings[-1].kind == Kind.PUT_BACK:
+        problem = _WAS_WORSE
+        remedy = f"repair the old destination, and then {remedy}"
+    else:
         return
     reopened = access_changes(plan.after, plan.before, plan.writes, call.parts.default_allow)
     if all(finding.level is Level.STRICTER for finding in await compute_in_slices(reopened)):
-        refusal = Conflict(f"{problem}: start one, or {remedy}")
-        raise refusal.with_code(Code.NEEDS_OVERRIDE, option="Force", problem=problem)
+        raise Conflict(f"{problem}: {remedy}").with_code(Code.NEEDS_OVERRIDE, option="Force", problem=problem)

@@ -34,7 +34,7 @@ from ...measurements.monitored import canary_versions
 from ...measurements.sample import Sample
 from ...replica.audit_context import clear_audited_command
 from ...rollouts.canary import transition as moves
-from ...rollouts.canary.rollback import plan_transition, recent_findings
+from ...rollouts.canary.rollback import last_findings, plan_transition, recent_findings
 from ...rollouts.canary.runner import Canaries, transition_command
 from ...rollouts.canary.transition import Transition
 from ...rollouts.way_back.destinations import Destination
@@ -65,7 +65,7 @@ _COMMAND = (SERVICE, CAS, NOTE, NOT_FOUND, Status(409, _Conflict))
 
 class CanaryCommand(TypedDict):
     Reason: Annotated[str, "For the canary's history."]
-    Force: Annotated[bool, "Roll back or abort even if the old version has no healthy instance."]
+    Force: Annotated[bool, "Roll back or abort even if the old version is not known to serve."]
 
 
 _Body = Annotated[CanaryCommand, MAY_BE_EMPTY]
@@ -308,7 +308,8 @@ async def _require_old_version(call: Call, state: State, canary: ServiceCanary, 
     _, old = canary_versions(state, canary)
     is_settled = canary.state.phase == PROMOTED or canary.is_stuck
     needed = [Destination(old.service, old.subset, "")] if is_settled and old.subset is not None else []
-    await require_destination(call, await plan_transition(state, move), problem, remedy, *needed)
+    plan = await plan_transition(state, move)
+    await require_destination(call, plan, problem, remedy, last_findings(canary), *needed)
 
 
 def _splitter_conflict(service: str) -> Conflict:

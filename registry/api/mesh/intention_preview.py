@@ -44,9 +44,7 @@ BLIND_NOTES = (
     IN_HANDLER,
     answers.IntentionPreview,
     MAY_READ,
-    Sees(
-        "an edge with `service:read` on both services; with `service:write`, also hidden callers"
-    ),
+    Sees("an edge with `service:read` on both services; with `service:write`, also hidden callers"),
     SOURCE,
     DESTINATION,
     _ACTION,

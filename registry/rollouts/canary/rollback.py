@@ -30,9 +30,13 @@ Commit = Callable[[State, str, Transition, Sequence[Finding]], Awaitable[None]]
 """Writes a transition, with the grounds of its event. It gets the action's name for the audit log."""
 
 
+def last_findings(canary: ServiceCanary) -> tuple[Finding, ...]:
+    return tuple(stored.finding for event in canary.state.history[-1:] for stored in event.findings)
+
+
 def recent_findings(canary: ServiceCanary, now_ms: int) -> tuple[Finding, ...]:
     """Returns the findings of the canary's automatic rollback, if that is its last event, and recent."""
-    findings = tuple(stored.finding for event in canary.state.history[-1:] for stored in event.findings)
+    findings = last_findings(canary)
     if not findings or findings[-1].kind != Kind.TAKEN_BACK:
         return ()
     age_ms = now_ms - parse_time_ms(canary.state.since, "Since")

@@ -2,8 +2,9 @@
 
 import pytest
 
-from tests.registry.rollouts.way_back.shop import lose_agent, resolver, stop, subscribed
-from tests.registry.rollouts.way_back.test_rollback import start_canary
+from tests.registry.rollouts.way_back.shop import BAD, lose_agent, resolver, stop, subscribed
+from tests.registry.rollouts.way_back.test_rollback import rolled_back, run_canary, start_canary
+from tests.registry.rollouts.way_back.test_undo import harmful
 from tests.support.control_plane.changes import intentions
 
 
@@ -26,6 +27,24 @@ async def test_way_back_to_lost_version_needs_force(shop, command, lose):
     entries = await shop.get("entries")
     status, text, *_ = await shop.call("PUT", path)
     assert status == 409 and "has no healthy instance" in text and "--force" in text
+    assert await shop.get("entries") == entries
+    await shop.told("PUT", path, {"Force": True})
+    assert await shop.get("entries") != entries
+
+
+@COMMANDS
+async def test_way_back_that_the_leader_has_reversed_needs_force(shop, command):
+    if command == "undo":
+        await harmful(shop, resolver("v2"))
+        await shop.run(13, lambda: shop.both(BAD))
+        path = f"/v1/mesh/undo/{(await shop.get('changes'))[0]['Number']}"
+    else:
+        await rolled_back(shop)
+        await run_canary(shop, 13, lambda: shop.both(BAD, target="v1.orders"))
+        path = f"/v1/mesh/canary/{command}/orders"
+    entries = await shop.get("entries")
+    status, text, *_ = await shop.call("PUT", path)
+    assert status == 409 and "callers fared worse" in text and "--force" in text
     assert await shop.get("entries") == entries
     await shop.told("PUT", path, {"Force": True})
     assert await shop.get("entries") != entries
