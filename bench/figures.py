@@ -1,6 +1,7 @@
 """`python -m bench.figures`: what the measurements of a large mesh cost the leader.
 
 leader   CPU and memory of one server that receives all reports, without readers and with open tabs
+replay   what the leader of three keeps of a minute of reports, and of those of a quarter of the sidecars
 hour     memory of a full history, and the time to write and read it
 serve    runs such a mesh to look at, and prints its address
 """
@@ -28,6 +29,7 @@ from . import registry_servers
 from .processes import end_on_signals
 from .procfs import cpu_s, rss_mb
 from .registry_clients import Http
+from .replay import replay
 from .reporting_mesh import CALLS_PER_S, Plan, plan, reporting
 
 TABS = 20
@@ -80,6 +82,18 @@ async def _compare(http: str, mesh: Plan) -> None:
     print(f"ejected instances: {sum(service['Ejected'] for service in graph['Services'])}")
 
 
+async def compare_replays(mesh: Plan, instances: int) -> None:
+    for each in max(1, instances // 4), instances:
+        found = await replay(mesh, each)
+        print(
+            f"{len(mesh) * each:,} sidecars: {found.edge_rows:,} rows of edges, "
+            f"{found.other_rows:,} others; "
+            f"{found.calls:.1%} of a minute's calls in {found.span_s:g} s, "
+            f"{'without a gap' if found.is_complete else 'with gaps'}; "
+            f"receiving takes {found.receiving_share:.0%} of a core, and reading {found.reading_s:.1f} s"
+        )
+
+
 def hour(mesh: Plan) -> None:
     """Random figures, which compress worse than real ones."""
     rng = random.Random(1)
@@ -120,14 +134,18 @@ async def serve(http: str, grpc: str, mesh: Plan, seconds: float) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("what", choices=("leader", "hour", "serve"))
+    parser.add_argument("what", choices=("leader", "replay", "hour", "serve"))
     parser.add_argument("--services", type=int, default=1000)
     parser.add_argument("--edges", type=int, help="both ends report each; default 5000, and 2200 for serve")
+    parser.add_argument("--instances", type=int, default=12, help="of each service in the replay")
     parser.add_argument("--seconds", type=float, default=600, help="of serve")
     asked = parser.parse_args()
     mesh = plan(asked.services, asked.edges or (2200 if asked.what == "serve" else 5000))
     if asked.what == "hour":
         hour(mesh)
+        return
+    if asked.what == "replay":
+        asyncio.run(compare_replays(mesh, asked.instances))
         return
     end_on_signals()
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -27,7 +27,7 @@ from .tally import (
     Row,
     Tally,
 )
-from .window import Batch
+from .window import Batch, Span
 
 type Steps[T] = Generator[None, None, T]
 """A generator for long work. It yields often, so that its caller can let the event loop run."""
@@ -117,8 +117,8 @@ class LeftOut(NamedTuple):
 class Reports(NamedTuple):
     """The sidecars' reports for one time span, and the open calls at the end of that span."""
 
-    calls: Sequence[Batch[Edge]]
-    parts: Sequence[Batch[Part]]
+    calls: Span[Edge]
+    parts: Span[Part]
     open_calls: Mapping[Edge, Level]
     open_parts: Mapping[Part, Level]
 

@@ -1,12 +1,13 @@
 """Keeps the last report of each gRPC method and named route, because the traffic history stores neither."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator
+from itertools import chain
 
 from .flows import Steps
 from .history import HOUR_S
 from .operations import UNNAMED
 from .tally import METHOD, Edge, Key, Part, Row
-from .window import Batch
+from .window import Moment, Span
 
 KEYS_MAX = 20_000  # at about 700 bytes each
 
@@ -15,21 +16,20 @@ class LastCalls:
     def __init__(self) -> None:
         self.rows: dict[Key, tuple[float, Row]] = {}  # with the monotonic time of the report
 
-    def record(self, calls: Sequence[Batch[Edge]], parts: Sequence[Batch[Part]], now_s: float) -> Steps[None]:
+    def record(self, calls: Span[Edge], parts: Span[Part], now_s: float) -> Steps[None]:
         """Stores the latest row of each named route and gRPC method, and drops rows older than an hour.
 
-        The batches come newest first. Beyond KEYS_MAX, new keys are left out.
+        Beyond KEYS_MAX, new keys are left out.
         """
         news: dict[Key, tuple[float, Row]] = {}
-        for at_s, edges, rows in reversed(calls):
-            for at, edge in enumerate(edges):
-                if edge.route not in UNNAMED:
-                    news[edge] = at_s, rows[at]
-            yield
-        for at_s, keys, rows in reversed(parts):
-            for at, part in enumerate(keys):
-                if part.kind == METHOD:
-                    news[part] = at_s, rows[at]
+        latest: Iterator[list[Moment[Edge]] | list[Moment[Part]]] = chain(
+            calls.moments(lambda edge: edge.route not in UNNAMED, newest=1),
+            parts.moments(lambda part: part.kind == METHOD, newest=1),
+        )
+        for moments in latest:
+            for key, at_s, row, _ in moments:
+                if key not in news or news[key][0] < at_s:
+                    news[key] = at_s, row
             yield
         kept = {key: last_call for key, last_call in self.rows.items() if now_s - last_call[0] < HOUR_S}
         for key, last_call in news.items():

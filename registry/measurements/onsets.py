@@ -1,5 +1,6 @@
 """Tracks when each flow's failures began. A "run" is a period of failures. Times are monotonic seconds."""
 
+import math
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -7,7 +8,7 @@ from .flows import Figures, Flow, Pair, Steps, to_figures
 from .history import HOUR_S, PAIRS_MAX, STEP_S
 from .tally import INSTANCE, TROUBLE, Edge, Part, Tally
 from .verdict import SLOW, Health, failure_level
-from .window import Batch
+from .window import Span
 
 CALM_STEPS = 6  # a period of failures ends after this many healthier 10 s intervals
 # A period of failures also ends once its failure rate predicts this many more failures and none has occurred.
@@ -35,25 +36,24 @@ class _FailurePeriod:
             self.is_over |= self.clean_calls * self.bad >= MISSED_FAILURES * self.calls
 
 
-def first_bad_reports(
-    flows: Sequence[Flow], batches: Sequence[Batch[Edge] | Batch[Part]], slow_above_s: Callable[[Pair], float]
+def first_bad_reports[K: (Edge, Part)](
+    flows: Sequence[Flow], reports: Span[K], slow_above_s: Callable[[Pair], float]
 ) -> Steps[dict[Pair, float]]:
-    """Returns when the first unhealthy report of each unhealthy flow arrived. `batches` has the newest first.
+    """Returns the time of the first unhealthy report of each unhealthy flow.
 
     A report follows its calls, so this time never lies before the cause, as the start of an interval may.
     """
-    began = {}
+    began: dict[Pair, float] = {}
     wanted = {flow[:2] for flow in flows if failure_level(flow.figures)}
-    for at_s, keys, rows in reversed(batches):
-        if not wanted:
-            break
-        for at, row in enumerate(rows):
-            if (pair := _pair_of(keys[at])) in wanted:
+    for moments in reports.moments(lambda key: _pair_of(key) in wanted) if wanted else ():
+        for key, at_s, row, latencies_until_s in moments:
+            pair = _pair_of(key)
+            if at_s < (first_s := began.get(pair, math.inf)):
                 tally = Tally.from_rows([row])
-                is_slow = tally.count_slower_than(slow_above_s(pair)) > tally.ended * SLOW
-                if is_slow or failure_level(to_figures(tally)):
+                if failure_level(to_figures(tally)):
                     began[pair] = at_s
-                    wanted.remove(pair)
+                elif tally.count_slower_than(slow_above_s(pair)) > tally.ended * SLOW:
+                    began[pair] = min(first_s, latencies_until_s)
         yield
     return began
 

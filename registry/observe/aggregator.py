@@ -26,9 +26,10 @@ from ..measurements.graph import routed_service, service_and_subset
 from ..measurements.lateness import Gap, Gaps, ReportDates
 from ..measurements.meter import Meter
 from ..measurements.past_rules import PastRules
+from ..measurements.report_interval import PERIODS_S, period_s
 from ..measurements.reporter import CatalogCache, Report
-from ..measurements.tally import INSTANCE, METHOD, Edge, Part, Tally
-from ..measurements.window import SPAN_S, Batch, Window
+from ..measurements.tally import INSTANCE, METHOD, Edge, Part, Row, Tally
+from ..measurements.window import SPAN_S, Window
 from ..measurements.wire import (
     NOT_ALLOWED,
     Counted,
@@ -201,10 +202,10 @@ class Aggregator:
     def collecting_since_s(self) -> float:
         return self._started_s
 
-    async def recent_traffic(self, span_s: float, period_s: int, *, is_dated: bool = False) -> CachedTraffic:
-        """Returns the traffic of the last `span_s` seconds. `period_s` is the sidecars' report interval."""
+    async def recent_traffic(self, span_s: float, period: int, *, is_dated: bool = False) -> CachedTraffic:
+        """Returns the traffic of the last `span_s` seconds. `period` is the sidecars' report interval."""
         now = self.now()
-        return await self.store.query_recent(now, span_s, now - self._started_s, period_s, is_dated=is_dated)
+        return await self.store.query_recent(now, span_s, now - self._started_s, period, is_dated=is_dated)
 
     def instance_tallies(self, service: str, span_s: float) -> tuple[Tally, ...]:
         """Returns one tally per instance: the calls that it reported answering in the last `span_s` seconds.
@@ -252,6 +253,7 @@ class Aggregator:
         self._record_calls(tallies, late_s)
         if not self.leads and (lost := _buffer(self._unsent, tallies)):
             self._count_lost(lost)
+            self._add_gap_for_drop(self._now())
 
     def on_sidecar_report(self, message: Report, sample: Sample) -> None:
         now = self.now()
@@ -269,6 +271,8 @@ class Aggregator:
         for part, tally in parts:
             if part in self._unsent_parts or len(self._unsent_parts) < UNSENT_MAX:
                 self._unsent_parts.setdefault(part, Tally()).add(tally)
+            else:
+                self._add_gap_for_drop(now)
 
     def _add_methods(self, tallies: Sequence[tuple[Edge, Tally]]) -> None:
         self.on_own_methods(
@@ -308,25 +312,31 @@ class Aggregator:
             self.store.count_dropped(now, lost=request.left_out)
             if request.gap_ms:
                 self._gaps.add(now - request.gap_ms / 1000, now)
+            elif request.left_out:  # a follower of 0.5.0 reports no gaps
+                self._add_gap_for_drop(now, REPORT_S)
             self._incomplete |= dict.fromkeys(request.incomplete, now)
             for meter in self.meters:
                 meter.has_losses |= service_and_subset(meter.target)[0] in request.incomplete
 
     def _record_calls(self, tallies: list[tuple[Edge, Tally]], late_s: float = 0.0) -> None:
         now = self.now()
-        edges = []
-        rows = []
+        state = self._view()
+        watched = self.rules.monitored(state).watched
+        usual: list[tuple[Edge, Row]] = []
+        judged: list[tuple[Edge, Row]] = []
         for edge, tally in tallies:
             if edge is NOT_ALLOWED:
                 self.store.count_dropped(now, not_allowed=tally.ended)
                 continue
             if has_news := tally.has_activity:
-                edges.append(edge.without_reporter)
-                rows.append(tally.row)
+                is_judged = edge.reporter or (watched and routed_service(edge) in watched)
+                (judged if is_judged else usual).append((edge.without_reporter, tally.row))
             if edge.reporter or (has_news and self.meters):
                 self._record_monitored(now, edge, tally)
-        if rows and not self.window.add_batch(Batch(now, tuple(edges), tuple(rows)), late_s):
-            self.store.count_dropped(now, lost=Tally.from_rows(rows).ended)
+        for rows, step_s in (judged, PERIODS_S[0]), (usual, period_s(state)):
+            if rows and (dropped := self.window.add_rows(now, rows, step_s, late_s)):
+                self.store.count_dropped(now, lost=Tally.from_rows(dropped).ended)
+                self._add_gap_for_drop(now, late_s)
         self.store.gauges.record_responses(now, tallies)
         self.on_any(tallies)
 
@@ -335,13 +345,17 @@ class Aggregator:
     ) -> None:
         now = self.now()
         if parts:
-            self.store.parts.add_batch(
-                Batch(now, [part for part, _ in parts], [tally.row for _, tally in parts]), late_s
-            )
+            rows = [(part, tally.row) for part, tally in parts]
+            if self.store.parts.add_rows(now, rows, period_s(self._view()), late_s):
+                self._add_gap_for_drop(now, late_s)
             self.store.gauges.record_responses(now, parts)
             self.on_parts(parts)
         for sample in samples:
             self.store.gauges.put(now, sample)
+
+    def _add_gap_for_drop(self, now: float, late_s: float = 0.0) -> None:
+        """The calls of a dropped report are those of the period before it was made."""
+        self._gaps.add(now - late_s - period_s(self._view()), now)
 
     def _record_monitored(self, now: float, edge: Edge, tally: Tally) -> None:
         """Counts calls for canaries and experiments separately, so other traffic cannot crowd them out."""

@@ -59,8 +59,8 @@ class TrafficStore:
     """
 
     def __init__(self, now_s: float, with_causes: Callable[[Flow], Flow]) -> None:
-        self.window = Window[Edge]()
-        self.parts = Window[Part]()
+        self.window = Window[Edge](now_s)  # its steps follow those of the history, which so takes whole rows
+        self.parts = Window[Part](now_s)
         self.gauges = Gauges()
         self.history = History()
         self.last_calls = LastCalls()
@@ -93,11 +93,14 @@ class TrafficStore:
 
     @property
     def _change_count(self) -> int:
-        return self.window.added + self.parts.added + self.gauges.changes
+        return self.window.changes + self.parts.changes + self.gauges.changes
 
     async def record(self, now_s: float) -> None:
         async with self._lock:
-            self._recorded_s = max(self._recorded_s, self._complete_since_s, now_s - SPAN_S)
+            if (known_since_s := max(self._complete_since_s, now_s - SPAN_S)) > self._recorded_s:
+                self._recorded_s = known_since_s
+                self.window.origin_s = known_since_s
+                self.parts.origin_s = known_since_s
             while (until_s := self._recorded_s + STEP_S) <= now_s:
                 await compute_in_slices(self._record(until_s))
                 self._recorded_s = until_s
@@ -116,16 +119,16 @@ class TrafficStore:
         step = replace(step, flows=explained)
         yield from self.history.record(self._with_onsets(step, began))
         span = step.since_s, until_s
-        yield from self.last_calls.record(self.window.batches(*span), self.parts.batches(*span), until_s)
+        yield from self.last_calls.record(self.window.span(*span), self.parts.span(*span), until_s)
 
     def _first_bad_reports(self, traffic: Traffic) -> Steps[dict[Pair, float]]:
         """Dates the failures of flows and instances by the reports that the history has not recorded yet."""
         span = max(traffic.since_s, self._recorded_s), traffic.until_s
         slow_above_s = self._usual_latency.slow_above_s
-        of_flows = yield from first_bad_reports(traffic.flows, self.window.dated_batches(*span), slow_above_s)
-        of_instances = yield from first_bad_reports(
-            traffic.instances, self.parts.dated_batches(*span), slow_above_s
-        )
+        calls = self.window.span(*span, is_dated=True)
+        parts = self.parts.span(*span, is_dated=True)
+        of_flows = yield from first_bad_reports(traffic.flows, calls, slow_above_s)
+        of_instances = yield from first_bad_reports(traffic.instances, parts, slow_above_s)
         return of_flows | of_instances
 
     def _with_onsets(self, traffic: Traffic, began: Mapping[Pair, float]) -> Traffic:
@@ -248,12 +251,11 @@ class TrafficStore:
         left_out = LeftOut.combine(
             omitted for at, omitted in self._left_out.items() if first_s < at <= until_s
         )
-        span = since_s, until_s
-        if is_dated:
-            batches = self.window.dated_batches(*span), self.parts.dated_batches(*span)
-        else:
-            batches = self.window.batches(*span), self.parts.batches(*span)
-        reports = Reports(*batches, *self.gauges.open_counts())
+        reports = Reports(
+            self.window.span(since_s, until_s, is_dated=is_dated),
+            self.parts.span(since_s, until_s, is_dated=is_dated),
+            *self.gauges.open_counts(),
+        )
         flows, links = yield from sum_reports(
             reports, self._usual_latency.slow_above_s, with_links=with_links
         )

@@ -28,12 +28,12 @@ def failing_operations(reports: Reports, services: Collection[str]) -> Steps[dic
     A method or a path says more than a route, so it comes first.
     """
     rows = defaultdict[tuple[str, str], dict[str, list[Row]]](dict)  # by service and kind, then by name
-    for _, parts, part_rows in reports.parts:
+    for parts, part_rows in reports.parts:
         for part, row in zip(parts, part_rows, strict=True):
             if part.kind == METHOD and part.service in services:
                 rows[part.service, METHOD].setdefault(part.name, []).append(row)
         yield
-    for _, edges, edge_rows in reports.calls:
+    for edges, edge_rows in reports.calls:
         for edge, row in zip(edges, edge_rows, strict=True):
             if not edge.inbound and edge.destination in services:
                 rows[edge.destination, ROUTE].setdefault(edge.route, []).append(row)

@@ -207,11 +207,11 @@ def _slice_last_minute(
     count = max(3, math.ceil(len(clean) / periods))
     rows: dict[Pair, list[list[Row]]] = {edge: [[] for _ in range(count)] for edge in sides}
     if minute.reports:
-        for batch in minute.reports.calls:
-            if (place := places.get(int((minute.until_s - batch.at_s) / period))) is not None:
-                for edge, row in zip(batch.edges, batch.rows, strict=True):
-                    if sides.get(pair := (edge.source, edge.destination)) == edge.inbound:
-                        rows[pair][place].append(row)
+        calls = minute.reports.calls
+        for moments in calls.moments(lambda edge: sides.get((edge.source, edge.destination)) == edge.inbound):
+            for edge, at_s, row, _ in moments:
+                if (place := places.get(int((minute.until_s - at_s) / period))) is not None:
+                    rows[edge.source, edge.destination][place].append(row)
             yield
     slices = {}
     for pair, own in rows.items():

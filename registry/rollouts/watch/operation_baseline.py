@@ -5,7 +5,7 @@ and compares each of them with the baseline of its whole edge, which is in the l
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
 from ...catalog.state import State
@@ -17,7 +17,7 @@ from ...measurements.calls import NO_CALLS, Calls
 from ...measurements.flows import Pair, Steps
 from ...measurements.operations import ROUTE, UNNAMED, Operation, called_operation
 from ...measurements.tally import METHOD, Edge, Key, Part, Row, Tally
-from ...measurements.window import Batch
+from ...measurements.window import Span
 from ..judge.compare import usual_calls
 from .baseline import SLICE_S, calls_with_refusals, undone_ages_s
 
@@ -26,14 +26,14 @@ _WHOLE_EDGE = Operation("", "")
 
 
 class EarlierReports(NamedTuple):
-    """The proxies' traffic reports from the minute before a change, newest first.
+    """The proxies' traffic reports from the minute before a change.
 
     `until_s` is the monotonic time at which the span ends. `last` holds each key's last row with its time
     (`LastCalls.rows`).
     """
 
     until_s: float
-    batches: Sequence[Batch[Edge] | Batch[Part]]
+    spans: tuple[Span[Edge], Span[Part]]
     last: Mapping[Key, tuple[float, Row]]
 
 
@@ -60,11 +60,12 @@ class OperationBaseline:
         change = state[CHANGES].get((self._number,))
         undone = undone_ages_s(state, change.time_ms) if change else set()
         rows = defaultdict[Key, tuple[list[Row], list[Row]]](lambda: ([], []))  # the earlier and the latest
-        for at_s, keys, batch in reports.batches:
-            if (age_s := int(reports.until_s - at_s)) not in undone:
-                for at, row in enumerate(batch):
-                    rows[keys[at]][age_s < SLICE_S].append(row)
-            yield
+        for reported in reports.spans:
+            for moments in reported.moments(self._is_wanted):
+                for key, at_s, row, _ in moments:
+                    if (age_s := int(reports.until_s - at_s)) not in undone:
+                        rows[key][age_s < SLICE_S].append(row)
+                yield
         for key, (at_s, row) in reports.last.items():
             if key not in rows and int(reports.until_s - at_s) not in undone:
                 rows[key][0].append(row)
@@ -79,6 +80,9 @@ class OperationBaseline:
                     usual = earlier.plus(latest) if operation == _WHOLE_EDGE else usual_calls(earlier, latest)
                     self._calls[pair][operation] = usual.plus(self._calls[pair].get(operation, NO_CALLS))
             yield
+
+    def _is_wanted(self, key: Key) -> bool:
+        return (key.service if isinstance(key, Part) else key.destination) in self._services
 
     def of_edge(self, state: State, pair: Pair) -> EarlierCalls:
         operations = dict(self._calls[pair])

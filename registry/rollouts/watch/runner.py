@@ -34,8 +34,8 @@ from ...catalog.tables.change_watches import (
 from ...catalog.tables.changes import CHANGES, HISTORY_HEAD
 from ...catalog.tables.services import SERVICES
 from ...changes.plan import Plan
-from ...measurements.tally import Edge, Part, Tally
-from ...measurements.window import SPAN_S, Batch
+from ...measurements.tally import Edge, Tally
+from ...measurements.window import SPAN_S
 from ...observe.aggregator import Aggregator
 from ...observe.proxies import Proxies
 from ...observe.traffic import compute_in_slices
@@ -101,8 +101,9 @@ class Watches:
         """
         store = self._aggregator.store
         span = max(now_s - SPAN_S, self._aggregator.collecting_since_s), now_s - CURRENT_REPORT_S
-        batches: list[Batch[Edge] | Batch[Part]] = [*store.window.batches(*span), *store.parts.batches(*span)]
-        return EarlierReports(now_s, batches, store.last_calls.rows)
+        return EarlierReports(
+            now_s, (store.window.span(*span), store.parts.span(*span)), store.last_calls.rows
+        )
 
     def _on_methods(self, tallies: Sequence[tuple[Edge, Tally]]) -> None:
         _, now = self._sync_evaluators()

@@ -14,16 +14,9 @@ from registry.measurements.reasons import REASONS
 from registry.measurements.tally import FINE, Edge, Tally
 from registry.measurements.wire import NOT_ALLOWED, parse_sidecar_calls
 from sidecar.policy.local_replies import LOCAL_REPLIES
+from tests.registry.measurements.steps import finished
 from tests.support.control_plane.tallies import WEB, message, tally
 from weft.telemetry.histogram import BOUNDS_S, FINE_BOUNDS_S, FINE_BUCKETS, to_coarse_buckets
-
-
-def finished(steps):
-    try:
-        while True:
-            next(steps)
-    except StopIteration as done:
-        return done.value
 
 
 def test_latency_quantile_error_is_within_five_percent():
@@ -82,8 +75,8 @@ def test_one_minute_window_counts_all_calls_of_2226_service_pairs():
     edges = [Edge(side, f"a{at % 500}", f"b{at}") for at in range(2226) for side in (False, True)]
     minute = window.Window()
     for second in range(70):
-        assert minute.add_batch(window.Batch(second, edges, [tally({200: 3}).row] * len(edges)))
-    flows, _ = finished(sum_reports(Reports(minute.batches(9, 69), (), {}, {})))
+        assert not minute.add_rows(second, dict.fromkeys(edges, tally({200: 3}).row).items())
+    flows, _ = finished(sum_reports(Reports(minute.span(9, 69), (), {}, {})))
     assert [it.figures.requests for it in flows] == [180] * 2226
 
 
@@ -119,7 +112,7 @@ def test_traffic_history_drops_oldest_intervals_when_full(monkeypatch, bound, va
 def reported(*edges):
     """The flows of a step in which each edge reports five calls."""
     return finished(
-        sum_reports(Reports([window.Batch(0, edges, [tally({200: 5}).row] * len(edges))], (), {}, {}))
+        sum_reports(Reports([window.Batch(edges, [tally({200: 5}).row] * len(edges))], (), {}, {}))
     )[0]
 
 

@@ -126,10 +126,10 @@ async def test_measurement_overflow_shortens_time_window_then_reports_dropped_ca
     found = await mesh.get("graph")
     assert found["Edges"][0]["RequestsPerSecond"] == pytest.approx(10, abs=0.01)
     assert found["Notes"] == ["The figures cover 25 s, because the window is full."]
-    for _ in range(8):
-        mesh.calls("web", "orders", {200: 10})
+    for number in range(8):
+        mesh.calls(f"job-{number}", "orders", {200: 10})
     found = await mesh.get("graph")
-    assert found["LeftOut"] == 30 and "30 calls are left out" in found["Notes"][1]
+    assert found["LeftOut"] == 30 and "30 calls are left out" in found["Notes"][-1]
 
 
 async def test_intention_preview_respects_precedence_and_routing(mesh):
