@@ -6,6 +6,7 @@ import random
 import time
 
 from .agent import Agent
+from .canaries import bad_canary, good_canary
 from .fleet import POPULAR, Fleet, Json, each, until
 from .sidecar import Sidecar
 
@@ -45,12 +46,17 @@ async def deploy(fleet: Fleet) -> Json:
     return times | {"settled": await until(fleet.callers, lambda caller: all(map(caller.uses, batch)))}
 
 
+async def deny(fleet: Fleet) -> Json:
+    """An intention turns to deny, and an instance is revoked"""
+    return await _deny_and_revoke(fleet, [])
+
+
 async def _deny_and_revoke(fleet: Fleet, away: list[Sidecar]) -> Json:
     """Both at once. A revocation matters to those that the instance calls, and to those that call it."""
     victim = fleet.callers[-1]
     steady = [sidecar for sidecar in fleet.sidecars[:-1] if sidecar not in away]
     own = victim.service
-    deny = fleet.intentions(POPULAR, denied=_DENIED)
+    rules = fleet.intentions(POPULAR, denied=_DENIED)
     partners = [
         sidecar
         for sidecar in steady
@@ -58,7 +64,7 @@ async def _deny_and_revoke(fleet: Fleet, away: list[Sidecar]) -> Json:
     ]
     called = [sidecar for sidecar in steady if sidecar.service.name == POPULAR]
     deny_s, revocation_s = await asyncio.gather(
-        until(called, lambda sidecar: sidecar.has("intentions", _DENIED), fleet.cluster.ask("config", deny)),
+        until(called, lambda sidecar: sidecar.has("intentions", _DENIED), fleet.cluster.ask("config", rules)),
         until(partners, lambda partner: partner.has("revocations", victim.serial), victim.stop()),
     )
     await fleet.cluster.ask("config", fleet.intentions(POPULAR))
@@ -194,6 +200,9 @@ _ALL = (
     idle,
     flap,
     deploy,
+    deny,
+    bad_canary,
+    good_canary,
     apply,
     rotate,
     kill_agent,

@@ -84,9 +84,16 @@ class Fleet:
         ]
         self.popular = self.sidecars[: len(names)]
         self.callers = self.sidecars[len(names) :]
+        self.canaries = names[0], names[-1]  # every third of their instances is of the new version
+        for name in self.canaries:
+            for at, sidecar in enumerate(self.instances_of(name)):
+                sidecar.subset = "v1" if at % 3 else "v2"
         self.critical = set[str]()  # names of nodes
         self.failed = set[str]()  # names of nodes
         self.killed = set[str]()  # names of nodes
+
+    def instances_of(self, service: str) -> list[Sidecar]:
+        return [sidecar for sidecar in self.sidecars if sidecar.service.name == service]
 
     def intentions(self, service: str, denied: str = "") -> Json:
         callers = [name for name, candidate in self.services.items() if service in candidate.calls] or [

@@ -9,7 +9,6 @@ from typing import Any, NamedTuple
 
 from cryptography import x509
 
-from registry.measurements.report_interval import PERIODS_S
 from sidecar.control_plane.load_reports import next_report_time
 from sidecar.control_plane.measurements import pack_successes
 from weft import __version__
@@ -22,7 +21,7 @@ from weft.mesh_client.renewal import ROTATION_SPREAD_S, backoff_s
 from weft.mesh_client.session import HANDSHAKE_S_MAX, HANDSHAKE_S_MIN, SIGN_TIMEOUT_S, shuffled
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1.observe_pb2 import Observation, ObservationRequest
-from weft.protocol.features import HEARTBEATS, ON_DEMAND, SIDECAR_FEATURES
+from weft.protocol.features import HEARTBEATS, ON_DEMAND, SERVERS, SIDECAR_FEATURES
 
 from .agent import CSR_DER, Agent
 from .servers import FleetServers
@@ -69,6 +68,8 @@ class Sidecar:
         self.root = b""
         self.signed_by = b""
         self.serial = 0
+        self.subset = ""  # set it before `register`
+        self.own_report: Observation | None = None  # replaces that of its service
 
     def has(self, name: str, member: object) -> bool:
         return name in self.versions and member in self._lists[self.versions[name]].members
@@ -90,13 +91,14 @@ class Sidecar:
             {"Mode": "transparent"} if self.service.is_transparent else {"Upstreams": upstreams}
         )
         proxy |= {"DestinationServiceName": name, "DestinationServiceID": self.id}
+        meta = {"Meta": {"version": self.subset}} if self.subset else {}
         await self._write(
             "register",
-            Service={"ID": self.id, "Service": name, "Port": 8000 + slot},
+            Service={"ID": self.id, "Service": name, "Port": 8000 + slot, **meta},
             Check=_check(self.id, status),
         )
         row = {"ID": self._proxy_id, "Service": f"{name}-sidecar-proxy", "Port": 21_000 + slot}
-        row |= {"Kind": "connect-proxy", "Proxy": proxy}
+        row |= {"Kind": "connect-proxy", "Proxy": proxy, **meta}
         answer = await self._write(
             "register?credential", Service=row, Check=_check(self._proxy_id, "passing")
         )
@@ -172,7 +174,7 @@ class Sidecar:
         hello = pb.Hello(
             versions=self.versions,
             sidecar_version=__version__,
-            features=(*SIDECAR_FEATURES, ON_DEMAND, HEARTBEATS),
+            features=(*SIDECAR_FEATURES, ON_DEMAND, HEARTBEATS, SERVERS),
             called=called,
         )
         self._channel.send(stream, pb.SubscribeRequest(hello=hello))
@@ -183,6 +185,8 @@ class Sidecar:
             delta = await self._channel.read(stream, pb.Delta)
             if now() - began > allowed_s and len(self._credential.registry_addresses) > 1:
                 raise ConnectionError("a real sidecar would have left this silent server")
+            if delta.servers:
+                continue
             if delta.heartbeat_ms:
                 allowed_s = delta.heartbeat_ms / 1000 + GRACE_S
                 self._channel.send(stream, pb.SubscribeRequest(heartbeat=pb.Heartbeat()))
@@ -196,20 +200,28 @@ class Sidecar:
         now = asyncio.get_running_loop().time
         pace = (await self._channel.read(stream, ObservationRequest)).pace
 
+        has_changed = asyncio.Event()
+
         async def follow() -> None:
             while True:
                 pace.MergeFrom((await self._channel.read(stream, ObservationRequest)).pace)
+                has_changed.set()
 
         async def report() -> None:
             await self._cluster.has_traffic.wait()
-            await asyncio.sleep(random.random() * PERIODS_S[-1])
+            sent = now()
+            share = random.random()  # of the first period
             while True:
-                if stream not in self._channel.unsent:
-                    own = self.service
-                    self._channel.send(stream, own.packed_report if pace.takes_successes else own.report)
-                sent = now()
-                while (left_s := next_report_time(sent, pace.period_ms / 1000) - now()) > 0.01:  # noqa: ASYNC110
-                    await asyncio.sleep(left_s)
+                has_changed.clear()
+                try:
+                    async with asyncio.timeout_at(next_report_time(sent, share * pace.period_ms / 1000)):
+                        await has_changed.wait()
+                except TimeoutError:
+                    if stream not in self._channel.unsent:
+                        usual = self.service.packed_report if pace.takes_successes else self.service.report
+                        self._channel.send(stream, self.own_report or usual)
+                    sent = now()
+                    share = 1
 
         await run_until_first(follow(), report())
 
