@@ -247,24 +247,27 @@ class Aggregator:
     def has_losses(self, service: str, since_s: float) -> bool:
         return self._incomplete.get(service, -math.inf) > since_s
 
-    def add_calls(self, counted: Counted, late_s: float = 0.0) -> None:
+    def add_calls(self, counted: Counted) -> None:
         """Counts a connected sidecar's calls. Counts nothing if `counted` raises InvalidMeasurement."""
-        tallies = list(counted)
-        self._record_calls(tallies, late_s)
+        self._add_calls(self.now(), list(counted))
+
+    def _add_calls(self, now: float, tallies: list[tuple[Edge, Tally]], late_s: float = 0.0) -> None:
+        self._record_calls(now, tallies, late_s)
         if not self.leads and (lost := _buffer(self._unsent, tallies)):
             self._count_lost(lost)
-            self._add_gap_for_drop(self._now())
+            self._add_gap_for_drop(now)
 
     def on_sidecar_report(self, message: Report, sample: Sample) -> None:
         now = self.now()
         late_s = now - self._dates.date(now, sample.stream, sample.period_s)
         self.on_own(message.calls)
         self.on_own_unnamed(message.unnamed)
-        self.add_calls((pair for pair in message.calls if pair[1].has_activity or pair[0].reporter), late_s)
+        calls = [pair for pair in message.calls if pair[1].has_activity or pair[0].reporter]
+        self._add_calls(now, calls, late_s)
         if message.methods:
-            self._add_methods(message.methods)
+            self._add_methods(now, message.methods)
         parts = [pair for pair in message.parts if pair[1].has_activity]
-        self._record_parts(parts, (sample,), late_s)
+        self._record_parts(now, parts, (sample,), late_s)
         if self.leads:
             return
         self._unsent_samples[sample.stream] = sample
@@ -274,18 +277,17 @@ class Aggregator:
             else:
                 self._add_gap_for_drop(now)
 
-    def _add_methods(self, tallies: Sequence[tuple[Edge, Tally]]) -> None:
+    def _add_methods(self, now: float, tallies: Sequence[tuple[Edge, Tally]]) -> None:
         self.on_own_methods(
             [(Part(METHOD, edge.destination, edge.route, edge.source), calls) for edge, calls in tallies]
         )
         judged = [pair for pair in tallies if pair[0].reporter]
         if self.leads:
-            self._record_methods(judged)
+            self._record_methods(now, judged)
         else:
             self._mark_incomplete(_buffer(self._unsent_methods, judged))
 
-    def _record_methods(self, tallies: Sequence[tuple[Edge, Tally]]) -> None:
-        now = self.now()
+    def _record_methods(self, now: float, tallies: Sequence[tuple[Edge, Tally]]) -> None:
         for meter in self.meters:
             for edge, tally in tallies:
                 if meter.target == edge.target:
@@ -293,19 +295,16 @@ class Aggregator:
         if tallies:
             self.on_judged_methods(tallies)
 
-    def add_forwarded_calls(self, counted: Counted) -> None:
-        """Counts the calls of another server's sidecars. Raises InvalidMeasurement."""
-        self._record_calls(list(counted))
-
     def on_follower_report(self, request: ReportRequest) -> None:
         """Counts the report that a follower sends to its leader. Raises InvalidMeasurement."""
         parts = list(parse_server_parts(request))
         samples = list(parse_server_samples(request))
         methods = list(parse_server_methods(request))
-        self.add_forwarded_calls(parse_server_calls(request))
-        self._record_methods(methods)
-        self._record_parts(parts, samples)
+        calls = list(parse_server_calls(request))
         now = self.now()
+        self._record_calls(now, calls)
+        self._record_methods(now, methods)
+        self._record_parts(now, parts, samples)
         self._connected |= dict.fromkeys(request.connected, now)
         self.store.count_dropped(now, not_allowed=request.not_allowed)
         if now - self._started_s >= ELECTION_S:
@@ -318,8 +317,7 @@ class Aggregator:
             for meter in self.meters:
                 meter.has_losses |= service_and_subset(meter.target)[0] in request.incomplete
 
-    def _record_calls(self, tallies: list[tuple[Edge, Tally]], late_s: float = 0.0) -> None:
-        now = self.now()
+    def _record_calls(self, now: float, tallies: list[tuple[Edge, Tally]], late_s: float = 0.0) -> None:
         state = self._view()
         watched = self.rules.monitored(state).watched
         usual: list[tuple[Edge, Row]] = []
@@ -341,9 +339,8 @@ class Aggregator:
         self.on_any(tallies)
 
     def _record_parts(
-        self, parts: list[tuple[Part, Tally]], samples: Iterable[Sample], late_s: float = 0.0
+        self, now: float, parts: list[tuple[Part, Tally]], samples: Iterable[Sample], late_s: float = 0.0
     ) -> None:
-        now = self.now()
         if parts:
             rows = [(part, tally.row) for part, tally in parts]
             if self.store.parts.add_rows(now, rows, period_s(self._view()), late_s):

@@ -452,6 +452,7 @@ class Registry:
             lambda: grpc_addresses(self.log.view(), self.grpc),
         )
         self.tasks.spawn_loop(self.mesh.end_streams_when_cut_off, "streams without a leader")
+        self.tasks.spawn_loop(self.mesh.announcements.run, "announcements of the servers")
         credentials = Credentials(
             self._writer,
             os.urandom,

@@ -50,8 +50,8 @@ class Subscriber:
     must_compile: bool = True
     resources: dict[str, Resource] = field(default_factory=dict)
     inputs: Inputs = field(default_factory=Inputs)
-    keys: frozenset[WatchKey] = frozenset()
-    nodes: set[_Node] = field(default_factory=set)
+    keys: tuple[WatchKey, ...] = ()  # these two as sets would take ten times the memory
+    nodes: tuple[_Node, ...] = ()
     lists: list[tuple[str, _Node, int]] = field(default_factory=list)  # with their sizes at the compile
     renewed: dict[str, _Node] = field(default_factory=dict)  # unused lists that go along with each push
     lists_for: frozenset[str] | None = None  # `called` when `lists` was made
@@ -161,7 +161,7 @@ class Fanout:
 
     def remove(self, proxy: Subscriber) -> None:
         self.queue.discard(proxy)
-        self._update_dependencies(proxy, frozenset(), set())
+        self._update_dependencies(proxy, (), set())
         # The queue may hold the proxy a little longer.
         proxy.resources = {}
         proxy.inputs = Inputs()
@@ -245,18 +245,18 @@ class Fanout:
                 self._facts.setdefault(key, {})[node] = None
         return node
 
-    def _update_dependencies(self, proxy: Subscriber, keys: frozenset[WatchKey], nodes: set[_Node]) -> None:
-        for key in keys - proxy.keys:
+    def _update_dependencies(self, proxy: Subscriber, keys: tuple[WatchKey, ...], nodes: set[_Node]) -> None:
+        for key in keys:
             self._watchers.setdefault(key, {})[proxy] = None
-        _unlink(self._watchers, proxy.keys - keys, proxy)
-        for node in nodes - proxy.nodes:
+        _unlink(self._watchers, set(proxy.keys).difference(keys), proxy)
+        for node in nodes:
             node.readers[proxy] = None
-        for node in proxy.nodes - nodes:
+        for node in set(proxy.nodes) - nodes:
             del node.readers[proxy]
             if not node.readers:
                 _unlink(self._facts, self._nodes.pop(node.fact).fact.keys, node)
         proxy.keys = keys
-        proxy.nodes = nodes
+        proxy.nodes = tuple(nodes)
 
 
 def _unlink(index: dict[WatchKey, dict[Any, None]], keys: Collection[WatchKey], item: object) -> None:

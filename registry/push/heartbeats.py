@@ -1,8 +1,7 @@
 """Sends heartbeats to a proxy from the event loop. Its replies show that it runs, and report problems."""
 
 import asyncio
-from collections.abc import Sized
-from typing import NoReturn
+from collections.abc import Callable, Sized
 
 from weft.kernel.pacing import LoopLag, in_step
 from weft.kernel.troubles import HUNG_S
@@ -32,20 +31,32 @@ class Heartbeats:
         self._stream = stream
         self._streams = streams
         self._lag = lag
-        self._answered = asyncio.Event()
+        self._pause_s = 0.0
+        self._silent_at_s: float | None = None  # on the lag's clock; None unless an answer is due
+        self._timer: asyncio.TimerHandle | None = None
 
-    async def run(self) -> NoReturn:
-        while True:
-            pause_s = interval_s(len(self._streams))
-            self._answered.clear()
-            self._stream.outbox.put_nowait(OutgoingDelta(0, 0, (), (), heartbeat_ms=round(pause_s * 1000)))
-            try:
-                async with self._lag.timeout(HUNG_S):
-                    await self._answered.wait()
-            except TimeoutError:
-                self._stream.status.is_silent = True
-                await self._answered.wait()
-            await asyncio.sleep(in_step(pause_s))
+    def send(self) -> None:
+        """Sends a heartbeat. Its answer schedules the next one, until `stop`."""
+        self._pause_s = interval_s(len(self._streams))
+        self._stream.outbox.put(OutgoingDelta(0, 0, (), (), heartbeat_ms=round(self._pause_s * 1000)))
+        self._silent_at_s = self._lag.responsive_time_s() + HUNG_S
+        self._call_later(HUNG_S, self._check_silence)
+
+    def stop(self) -> None:
+        if self._timer:
+            self._timer.cancel()
+            self._timer = None  # it would form a cycle with this object
+
+    def _call_later(self, delay_s: float, callback: Callable[[], None]) -> None:
+        self.stop()
+        self._timer = asyncio.get_running_loop().call_later(delay_s, callback)
+
+    def _check_silence(self) -> None:
+        assert self._silent_at_s is not None  # an answer cancels this timer
+        if (left_s := self._silent_at_s - self._lag.responsive_time_s()) > 0.001:
+            self._call_later(left_s, self._check_silence)
+        else:
+            self._stream.status.is_silent = True
 
     def on_answer(self, answer: Heartbeat) -> None:
         status = self._stream.status
@@ -53,4 +64,6 @@ class Heartbeats:
         status.has_unsaved_rules = answer.has_unsaved_rules
         if status.data_plane is None:  # else the problems are those of the agent that subscribes for it
             status.set_troubles(read_troubles(answer.troubles))
-        self._answered.set()
+        if self._silent_at_s is not None:  # a proxy also sends one unasked
+            self._silent_at_s = None
+            self._call_later(in_step(self._pause_s), self.send)

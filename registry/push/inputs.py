@@ -69,8 +69,8 @@ class Inputs(NamedTuple):
     have grown by more than `spare_bytes`.
     """
 
-    keys: frozenset[WatchKey] = frozenset()
-    facts: frozenset[Fact] = frozenset()
+    keys: tuple[WatchKey, ...] = ()
+    facts: tuple[Fact, ...] = ()
     sources: Mapping[str, Source] = {}
     spare_bytes: int = 0
 
@@ -85,7 +85,7 @@ def compile_with_inputs(
     assert row and row.proxy  # it was compiled
     sources = {"revocations": Source(REVOCATIONS)}
     if row.is_gateway or outbound.spare_bytes < 0:  # the rest depends on the instances too
-        return resources, Inputs(keys, sources=sources)
+        return resources, Inputs(tuple(map(_shared, keys)), sources=sources)
     own = row.proxy.destination_service
     frequent = {watch_key for watch_key in keys if watch_key[0] in (watch_service.word, watch_connect.word)}
     facts = {PEERS, Fact(_read_instance, key, (watch_connect(own),))}
@@ -98,7 +98,13 @@ def compile_with_inputs(
         )
         sources[name] = Source(_endpoints_fact(selection), size_bytes, upstreams if is_lazy else ())
     keys = keys - frequent - {WATCH_REVOCATIONS, WATCH_PEER_TRUST}
-    return resources, Inputs(keys, frozenset(facts), sources, outbound.spare_bytes)
+    return resources, Inputs(tuple(map(_shared, keys)), tuple(facts), sources, outbound.spare_bytes)
+
+
+@lru_cache(65_536)
+def _shared(key: WatchKey) -> WatchKey:
+    """Returns one object for equal keys, because most keys of a proxy are those of many others too."""
+    return key
 
 
 @lru_cache(16_384)

@@ -29,6 +29,7 @@ from .address_book import AddressBook
 from .deltas import OutgoingDelta
 from .fanout import Fanout, Subscriber
 from .lost_instances import LostInstances
+from .outbox import Outbox
 from .queue import Ticket, new_ticket
 from .session import ProtocolViolation, Session
 
@@ -51,7 +52,7 @@ class Stream:
         self.status = status
         self.proxy = Subscriber(record.instance_key, status.features, _upstream_names(hello.called))
         self.session = Session(hello.versions)
-        self.outbox = asyncio.Queue[OutgoingDelta | Exception]()
+        self.outbox = Outbox[OutgoingDelta | Exception]()
         self.deferred: Ticket | None = None  # a push waits for the last one's Ack
         self.timer: asyncio.TimerHandle | None = None
 
@@ -143,7 +144,7 @@ class Pusher:
 
     def end_stream(self, stream: Stream, error: Exception) -> None:
         self._remove_stream(stream)
-        stream.outbox.put_nowait(error)
+        stream.outbox.put(error)
 
     def on_ack(self, stream: Stream, ack: pb.Ack) -> None:
         """Records a proxy's Ack or rejection, and queues any push that waited for it.
@@ -251,7 +252,7 @@ class Pusher:
         ):
             self.pushes += 1
             status.on_sent(state.index)
-            stream.outbox.put_nowait(delta)
+            stream.outbox.put(delta)
         elif not (status.refused or session.is_behind):
             status.on_current(state.index)
         elif session.is_up_to_date(resources):

@@ -2,14 +2,14 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Container, Iterator
+from contextlib import contextmanager, nullcontext
 from typing import Any, NoReturn
 
 import grpc
 import structlog
 
-from weft.identity.credential import ADDRESSES_MAX, METADATA_KEY, SUSPENDED
+from weft.identity.credential import METADATA_KEY, SUSPENDED
 from weft.kernel.aio import Tasks, run_until_first
 from weft.kernel.codes import Code
 from weft.kernel.pacing import FIGURES, READS, LoopLag, Pacer
@@ -28,11 +28,10 @@ from weft.protocol.features import (
 from weft.protocol.lineage import METADATA_KEY as LINEAGE_KEY
 from weft.protocol.releases import too_old
 
-from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import State
 from ..catalog.tables.credentials import CredentialRecord, watch_credential
 from ..catalog.tables.last_restore import lineage_of
-from ..catalog.tables.services import MESH_GATEWAY, get_instance, watch_service
+from ..catalog.tables.services import MESH_GATEWAY, get_instance
 from ..cluster.forward import LeaderClient
 from ..errors import CredentialRefused, NotReady
 from ..identity.admission import Admission
@@ -42,7 +41,7 @@ from ..identity.issuer import Issuer, identity_of
 from ..observe.aggregator import Aggregator
 from ..observe.proxies import Proxies, ProxyStatus
 from ..observe.taps import TapHub
-from ..push.deltas import OutgoingDelta
+from ..push.announcements import Announcements
 from ..push.heartbeats import Heartbeats
 from ..push.pusher import Pusher, Stream
 from ..push.session import ProtocolViolation, ProxyTooOld, TooManyStreams
@@ -56,7 +55,6 @@ log = structlog.get_logger(__name__)
 HELLO_TIMEOUT_S = 10.0  # how long a sidecar may take to send Hello after it opens the stream
 STREAMS_PER_INSTANCE_MAX = 4  # one in use, one left by a dead connection, and headroom
 VERSION_CHARS_MAX = 64  # the version text in a sidecar's Hello is cut to this length
-SERVERS_RECHECK_S = 600.0  # only bounds a wait: a change of the servers ends it at once
 _FEATURES = SIDECAR_FEATURES | {ON_DEMAND, ROWS, ADDRESSES, APP_METRICS}
 _TAKES_DATA_PLANES = "weft-data-plane", "1"  # an agent of 0.5.0 reports on its xDS clients only after this
 Context = grpc.aio.ServicerContext[Any, Any]
@@ -83,7 +81,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
         to_leader: LeaderClient | None,
         servers: Callable[[], tuple[str, ...]],
     ) -> None:
-        self._servers = servers
+        self.announcements = Announcements(replica, servers)
         self._aggregator = aggregator
         self._log = replica
         self._lag = lag
@@ -144,31 +142,28 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 _refuse_if_too_old(status)
                 headers = [_TAKES_DATA_PLANES] if hello.HasField("data_plane") else []
                 await _send_headers(context, (LINEAGE_KEY, lineage_of(self._log.view()).to_text()), *headers)
-                with self.pusher.subscribe(stream := Stream(record, hello, status)):
-                    heartbeats = Heartbeats(stream, self.pusher.streams, self._lag)
-                    duties = [self._write(stream, context), self._read(stream, heartbeats, context)]
-                    if HEARTBEATS in hello.features:
-                        duties.append(heartbeats.run())
-                    if SERVERS in hello.features:
-                        duties.append(self._announce_servers(stream))
-                    await run_until_first(*duties)
+                stream = Stream(record, hello, status)
+                features = [name for name in (HEARTBEATS, SERVERS) if name in hello.features]
+                del hello  # it lists all of the proxy's resources, and would stay as long as the stream
+                await self._serve(stream, features, context)
         except Exception as error:
             await self._abort(context, error)
 
-    async def _announce_servers(self, stream: Stream) -> NoReturn:
-        """Sends the servers' addresses now and at each change, as an agent's lease does."""
-        announced: tuple[str, ...] = ()
-        while True:
-            index = self._log.view().index
-            addresses = self._servers()[:ADDRESSES_MAX]
-            if addresses != announced:
-                stream.outbox.put_nowait(OutgoingDelta(0, 0, (), (), servers=addresses))
-                announced = addresses
-            await self._log.wait((watch_service(SERVER_SERVICE),), index, SERVERS_RECHECK_S)
+    async def _serve(self, stream: Stream, features: Container[str], context: Context) -> None:
+        heartbeats = Heartbeats(stream, self.pusher.streams, self._lag)
+        announcing = self.announcements.to(stream) if SERVERS in features else nullcontext()
+        with self.pusher.subscribe(stream), announcing:
+            try:
+                if HEARTBEATS in features:
+                    heartbeats.send()
+                await run_until_first(self._write(stream, context), self._read(stream, heartbeats, context))
+            finally:
+                heartbeats.stop()
 
     async def _write(self, stream: Stream, context: Context) -> None:
         while not isinstance(message := await stream.outbox.get(), Exception):
             await context.write(message)
+            del message  # it would keep old resources alive until the next one
         await self._openings.wait_turn()
         try:
             raise message

@@ -5,7 +5,6 @@ import random
 import secrets
 from collections import Counter
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 
 import grpc
@@ -28,6 +27,7 @@ from ..measurements.reporter import CatalogCache, Report, Reporter
 from ..measurements.wire import count_calls
 from ..observe.scrapes import StreamScraper
 from ..observe.taps import TapHub
+from ..push.outbox import Outbox
 from ..replica.port import Log
 
 MEASUREMENTS_EVERY_S = 0.1
@@ -74,13 +74,13 @@ class ObserveStream:
         self._period_s = 0  # the reporting period last sent to the sidecar
         self._paths = pb.Pace.PATHS_UNSPECIFIED  # likewise
         self._next_at = 0.0  # the earliest time to process the next report
-        self._requests: asyncio.Queue[pb.ObservationRequest] = asyncio.Queue(QUEUED_REQUESTS_MAX)
+        self._requests = Outbox[pb.ObservationRequest]()
         self.scraper = StreamScraper(self.send_request)
 
     def send_request(self, request: pb.ObservationRequest) -> None:
         """Queues a request to the sidecar without blocking. Drops it if the queue is full."""
-        with suppress(asyncio.QueueFull):
-            self._requests.put_nowait(request)
+        if len(self._requests) < QUEUED_REQUESTS_MAX:
+            self._requests.put(request)
 
     async def run(self, pacer: Pacer) -> None:
         """Runs until disconnected. Raises InvalidMeasurement, or Unauthenticated after a revocation."""
@@ -148,7 +148,7 @@ class ObserveStream:
                 random.randint(wanted_s + 1, wanted_s + POPULAR_PERIOD_S) if is_first else POPULAR_PERIOD_S
             )
         paths = self._reporter.wanted_paths(state)
-        if (wanted_s, paths) != (self._period_s, self._paths) and not self._requests.full():
+        if (wanted_s, paths) != (self._period_s, self._paths) and len(self._requests) < QUEUED_REQUESTS_MAX:
             self._period_s = wanted_s
             self._paths = paths
             pace = pb.Pace(period_ms=wanted_s * 1000, takes_successes=True, paths=paths)

@@ -2,17 +2,20 @@
 
 import asyncio
 import time
+from types import SimpleNamespace
 
 import pytest
 
+from registry.observe.proxies import ProxyStatus
 from registry.push import heartbeats
-from registry.push.heartbeats import interval_s
+from registry.push.heartbeats import Heartbeats, interval_s
+from registry.push.outbox import Outbox
 from tests.support.control_plane.catalog import add_server
 from tests.support.control_plane.enrolment import hello
 from tests.support.control_plane.mesh_streams import ORDERS, WEB, Sidecar, proxy_hello
 from tests.support.control_plane.registry import running_registry
 from tests.support.waiting import until
-from weft.kernel.pacing import STEP_S, in_step
+from weft.kernel.pacing import STEP_S, LoopLag, in_step
 from weft.kernel.troubles import Trouble
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.features import HEARTBEATS, SERVERS
@@ -64,6 +67,22 @@ async def test_heartbeats_of_many_streams_come_in_groups():
         assert abs(pause_s - 3.1) <= STEP_S / 2 + 1e-6
         due.add(round(time.monotonic() + pause_s, 2))
     assert len(due) <= 5
+
+
+async def test_next_heartbeat_follows_the_answer_and_not_an_unasked_one():
+    stream = SimpleNamespace(outbox=Outbox(), status=ProxyStatus("web", "web", "", 0))
+    sender = Heartbeats(stream, (), LoopLag())
+    sender.send()
+    await asyncio.sleep(60)
+    assert (len(stream.outbox), stream.status.is_silent) == (1, True)
+    for _ in range(2):
+        sender.on_answer(pb.Heartbeat())
+        await asyncio.sleep(2)
+    assert (len(stream.outbox), stream.status.is_silent) == (2, False)
+    sender.on_answer(pb.Heartbeat())
+    sender.stop()
+    await asyncio.sleep(60)
+    assert (len(stream.outbox), stream.status.is_silent) == (2, False)
 
 
 async def test_sidecar_that_answers_no_heartbeat_is_stale_until_it_does(client, channel, monkeypatch):
