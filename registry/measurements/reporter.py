@@ -335,6 +335,18 @@ class Reporter:
             return PERIODS_S[0]
         return period_s(state)
 
+    def may_be_evidence(self, state: State) -> bool:
+        """Whether a canary, a watch or a stop condition may read this sidecar's reports.
+
+        It goes by the intentions, because the sidecar may not have reported its calls yet. A watch also reads
+        the calls that they deny.
+        """
+        monitored = self._rules.monitored(state)
+        return bool(monitored.guarded) or any(
+            service == self.service or self._rules.may_call(state, self.service, service)
+            for service in (*monitored.versions, *monitored.watched)
+        )
+
     def wanted_paths(self, state: State) -> Pace.Paths.ValueType:
         monitored = self._rules.monitored(state)
         is_judged = self.service in monitored.versions or self.service in monitored.guarded

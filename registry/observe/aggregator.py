@@ -39,6 +39,7 @@ from ..measurements.wire import (
     parse_server_parts,
     parse_server_samples,
 )
+from .comeback import Comeback
 from .traffic import CachedTraffic, TrafficStore
 
 log = structlog.get_logger(__name__)
@@ -138,6 +139,7 @@ class Aggregator:
         )  # gets all servers' `Report.methods` with a reporter
         self.on_own_unnamed: Callable[[Sequence[Edge]], None] = lambda _: None  # gets `Report.unnamed`
         self.on_parts: Callable[[Sequence[tuple[Part, Tally]]], None] = lambda _: None  # also forwarded ones
+        self.comeback = Comeback(now)
         self._now = now
         self._to_leader = to_leader
         self._proof = proof
@@ -154,6 +156,7 @@ class Aggregator:
         self.store = TrafficStore(self._started_s, self._past_rules.with_causes)
         self._reconnected_s = self.complete_since_s
         self._gaps = Gaps()
+        self._was_crowded = False
         self._dates = ReportDates()
         self._told_s = self._started_s  # the leader has this follower's reports up to here
         self._answers = Window[Edge]()  # per answering instance, for the stop conditions of experiments
@@ -184,6 +187,18 @@ class Aggregator:
             self._dates.on_stall(now - stalled_s, now)
             if stalled_s >= LOSS_S or not self.leads:  # a follower forwards its late reports without dates
                 self._gaps.add(now - stalled_s, now + RECONNECT_S)
+
+    def _notice_comeback(self, now: float) -> None:
+        """The figures are incomplete until the proxies are back, and all report at their usual pace.
+
+        `complete_since_s` moves only twice, because the watches begin again each time.
+        """
+        is_crowded = self.comeback.is_crowded
+        if is_crowded or self._was_crowded:
+            self._gaps.add(self._started_s, now + RECONNECT_S)
+        if is_crowded != self._was_crowded:
+            self.complete_since_s = (self.comeback.deadline_s if is_crowded else now) + RECONNECT_S
+        self._was_crowded = is_crowded
 
     def gaps(self, since_s: float, until_s: float) -> list[Gap]:
         """Returns the parts of the span in which this server may have missed reports after it began."""
@@ -366,12 +381,14 @@ class Aggregator:
 
     async def run(self) -> None:
         """Once a second, the leader records the history and a follower reports to the leader."""
+        self.comeback.on_ready()
         while True:
             await asyncio.sleep(REPORT_S - self._now() % REPORT_S)  # aligned, so the ticks do not drift
             await self.tick()
 
     async def tick(self) -> None:
         now = self.now()
+        self._notice_comeback(now)
         self.store.expire(now)
         self._answers.expire(now)
         self._dates.expire(now)

@@ -7,6 +7,7 @@ from weft.kernel.pacing import LoopLag, in_step
 from weft.kernel.troubles import HUNG_S
 from weft.pb.mesh.v1.mesh_pb2 import Heartbeat
 
+from ..observe.comeback import SLOW_PERIOD_S, Comeback
 from ..observe.troubles import read_troubles
 from .deltas import OutgoingDelta
 from .pusher import Stream
@@ -27,17 +28,18 @@ class Heartbeats:
     interval.
     """
 
-    def __init__(self, stream: Stream, streams: Sized, lag: LoopLag) -> None:
+    def __init__(self, stream: Stream, streams: Sized, lag: LoopLag, comeback: Comeback) -> None:
         self._stream = stream
         self._streams = streams
         self._lag = lag
+        self._comeback = comeback
         self._pause_s = 0.0
         self._silent_at_s: float | None = None  # on the lag's clock; None unless an answer is due
         self._timer: asyncio.TimerHandle | None = None
 
     def send(self) -> None:
         """Sends a heartbeat. Its answer schedules the next one, until `stop`."""
-        self._pause_s = interval_s(len(self._streams))
+        self._pause_s = SLOW_PERIOD_S if self._comeback.is_crowded else interval_s(len(self._streams))
         self._stream.outbox.put(OutgoingDelta(0, 0, (), (), heartbeat_ms=round(self._pause_s * 1000)))
         self._silent_at_s = self._lag.responsive_time_s() + HUNG_S
         self._call_later(HUNG_S, self._check_silence)

@@ -142,6 +142,8 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 _refuse_if_too_old(status)
                 headers = [_TAKES_DATA_PLANES] if hello.HasField("data_plane") else []
                 await _send_headers(context, (LINEAGE_KEY, lineage_of(self._log.view()).to_text()), *headers)
+                if hello.versions:
+                    self._aggregator.comeback.on_return()
                 stream = Stream(record, hello, status)
                 features = [name for name in (HEARTBEATS, SERVERS) if name in hello.features]
                 del hello  # it lists all of the proxy's resources, and would stay as long as the stream
@@ -150,7 +152,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
             await self._abort(context, error)
 
     async def _serve(self, stream: Stream, features: Container[str], context: Context) -> None:
-        heartbeats = Heartbeats(stream, self.pusher.streams, self._lag)
+        heartbeats = Heartbeats(stream, self.pusher.streams, self._lag, self._aggregator.comeback)
         announcing = self.announcements.to(stream) if SERVERS in features else nullcontext()
         with self.pusher.subscribe(stream), announcing:
             try:
@@ -198,9 +200,8 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
             record = await self._authenticate(context)
             with self._stream_slot("observations", record):
                 await _send_headers(context)
-                measured = self._aggregator.rules, self._aggregator.on_sidecar_report
                 await ObserveStream(
-                    self._log, self._tasks, record, context, *measured, self._tap_hub, self._series
+                    self._log, self._tasks, record, context, self._aggregator, self._tap_hub, self._series
                 ).run(self._reports)
         except Exception as error:
             await self._abort(context, error)

@@ -4,7 +4,6 @@ import asyncio
 import random
 import secrets
 from collections import Counter
-from collections.abc import Callable
 from typing import Any
 
 import grpc
@@ -23,8 +22,10 @@ from ..identity.credentials import REFUSED, is_still_valid
 from ..identity.errors import Unauthenticated
 from ..measurements.gauges import Sample, build_sample
 from ..measurements.report_interval import PERIODS_S, POPULAR_PERIOD_S, SERVICE_SERIES_MAX, period_s
-from ..measurements.reporter import CatalogCache, Report, Reporter
+from ..measurements.reporter import Report, Reporter
 from ..measurements.wire import count_calls
+from ..observe.aggregator import Aggregator
+from ..observe.comeback import SLOW_PERIOD_S
 from ..observe.scrapes import StreamScraper
 from ..observe.taps import TapHub
 from ..push.outbox import Outbox
@@ -37,9 +38,11 @@ CALLS_PER_S = 2000
 limit."""
 QUEUED_REQUESTS_MAX = 64  # queued requests per sidecar
 RECHECK_S = 600.0  # how often an idle stream rechecks its credential, in case a wake-up is lost
+COMEBACK_RECHECK_S = PERIODS_S[-1]
+"""A slowed stream rechecks its period as often as it would report: no key fires when a watch begins, or when
+all proxies are back."""
 
 Context = grpc.aio.ServicerContext[Any, Any]
-Take = Callable[[Report, Sample], None]
 
 
 class ObserveStream:
@@ -49,12 +52,11 @@ class ObserveStream:
         tasks: Tasks,
         record: CredentialRecord,
         context: Context,
-        rules: CatalogCache,
-        take: Take,
+        aggregator: Aggregator,
         tap_hub: TapHub,
         series: Counter[str],
     ) -> None:
-        """Sets up one sidecar's stream of measurement reports. `take` is called with each report.
+        """Sets up one sidecar's stream of measurement reports.
 
         `series` is shared by all streams, and adds up the sizes of their last reports, by service.
         """
@@ -65,9 +67,11 @@ class ObserveStream:
         self._record = record
         self.instance_key = self._key = record.instance_key
         self._context = context
-        self._on_report = take
+        self._on_report = aggregator.on_sidecar_report
+        self._comeback = aggregator.comeback
+        self._may_slow_down = True  # until a decision has needed its reports
         self._tap_hub = tap_hub
-        self._reporter = Reporter(rules, _require_instance(log.view(), self._key))
+        self._reporter = Reporter(aggregator.rules, _require_instance(log.view(), self._key))
         self.service = self._reporter.service
         # A random stream id. The instance key is not unique while one sidecar replaces another.
         self._id = secrets.randbits(64)
@@ -147,6 +151,10 @@ class ObserveStream:
             wanted_s = (
                 random.randint(wanted_s + 1, wanted_s + POPULAR_PERIOD_S) if is_first else POPULAR_PERIOD_S
             )
+        if self._may_slow_down and self._comeback.is_crowded:
+            self._may_slow_down = not self._reporter.may_be_evidence(state)
+            if self._may_slow_down and wanted_s <= PERIODS_S[-1]:
+                wanted_s = SLOW_PERIOD_S
         paths = self._reporter.wanted_paths(state)
         if (wanted_s, paths) != (self._period_s, self._paths) and len(self._requests) < QUEUED_REQUESTS_MAX:
             self._period_s = wanted_s
@@ -169,7 +177,8 @@ class ObserveStream:
             while is_still_valid(state := self._log.view(), self._record):
                 self._reporter.mark_connected(state)
                 self._update_report_period(state)
-                await self._log.wait(keys, state.index, RECHECK_S)
+                wait_s = RECHECK_S if self._comeback.is_over else COMEBACK_RECHECK_S
+                await self._log.wait(keys, state.index, wait_s)
         finally:
             self._reporter.mark_disconnected()
 

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from registry.observe.comeback import Comeback
 from registry.observe.proxies import ProxyStatus
 from registry.push import heartbeats
 from registry.push.heartbeats import Heartbeats, interval_s
@@ -71,7 +72,7 @@ async def test_heartbeats_of_many_streams_come_in_groups():
 
 async def test_next_heartbeat_follows_the_answer_and_not_an_unasked_one():
     stream = SimpleNamespace(outbox=Outbox(), status=ProxyStatus("web", "web", "", 0))
-    sender = Heartbeats(stream, (), LoopLag())
+    sender = Heartbeats(stream, (), LoopLag(), Comeback(time.monotonic))
     sender.send()
     await asyncio.sleep(60)
     assert (len(stream.outbox), stream.status.is_silent) == (1, True)
