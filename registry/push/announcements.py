@@ -35,13 +35,14 @@ class Announcements:
 
     async def run(self) -> NoReturn:
         pacer = Pacer(READS)
+        key = watch_service(SERVER_SERVICE)
         while True:
-            index = self._log.view().index
+            index = self._log.view().index_of(key)
             for stream in list(self._announced):
                 await pacer.wait_turn()
                 if stream in self._announced:
                     self._announce(stream)
-            await self._log.wait((watch_service(SERVER_SERVICE),), index, RECHECK_S)
+            await self._log.wait((key,), index, RECHECK_S)
 
     def _announce(self, stream: Stream) -> None:
         addresses = self._servers()[:ADDRESSES_MAX]

@@ -6,9 +6,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from registry.catalog.state import State
+from registry.errors import NotReady
 from registry.observe.comeback import Comeback
 from registry.observe.proxies import ProxyStatus
 from registry.push import heartbeats
+from registry.push.announcements import Announcements
 from registry.push.heartbeats import Heartbeats, interval_s
 from registry.push.outbox import Outbox
 from tests.support.control_plane.catalog import add_server
@@ -113,6 +116,15 @@ async def test_servers_are_announced_at_the_start_and_at_each_change(client, cha
     assert await next_servers() == pb.Delta(servers=[own])
     await client.registry._writer.propose(lambda stamp: add_server(stamp, "127.0.0.1", 1))
     assert await next_servers() == pb.Delta(servers=[own, "127.0.0.1:1"])
+
+
+async def test_announcements_wait_while_the_catalog_is_empty():
+    async def wait(keys, after_index, _timeout_s):
+        assert not State().has_changed(keys, after_index), "the loop would never yield"
+        raise NotReady("closed")
+
+    with pytest.raises(NotReady):
+        await Announcements(SimpleNamespace(view=State, wait=wait), tuple).run()
 
 
 async def test_sidecar_with_fixed_addresses_gets_no_announcement(client, channel):
