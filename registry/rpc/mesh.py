@@ -12,7 +12,7 @@ import structlog
 from weft.identity.credential import METADATA_KEY, SUSPENDED
 from weft.kernel.aio import Tasks, run_until_first
 from weft.kernel.codes import Code
-from weft.kernel.pacing import FIGURES, READS, LoopLag, Pacer
+from weft.kernel.pacing import READS, LoopLag, Pacer
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1 import mesh_pb2_grpc
 from weft.protocol.features import (
@@ -47,7 +47,7 @@ from ..push.pusher import Pusher, Stream
 from ..push.session import ProtocolViolation, ProxyTooOld, TooManyStreams
 from ..replica.port import Log
 from .drains import Drains
-from .observe import ObserveStream, instance_service_name
+from .observe import ObserveStream, ReportPacers, instance_service_name
 from .respond import abort, pass_on
 
 log = structlog.get_logger(__name__)
@@ -90,7 +90,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
         self._issuer = issuer
         self.pusher = pusher
         self._proxies_max = proxies_max
-        self._reports = Pacer(FIGURES)
+        self._reports = ReportPacers()
         self._openings = Pacer(READS)
         self._drains = drains
         self._tap_hub = tap_hub

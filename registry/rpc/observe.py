@@ -9,7 +9,7 @@ from typing import Any
 import grpc
 
 from weft.kernel.aio import Tasks
-from weft.kernel.pacing import Pacer
+from weft.kernel.pacing import FIGURES, Pacer
 from weft.pb.mesh.v1 import observe_pb2 as pb
 
 from ..catalog.state import State
@@ -43,6 +43,14 @@ COMEBACK_RECHECK_S = PERIODS_S[-1]
 all proxies are back."""
 
 Context = grpc.aio.ServicerContext[Any, Any]
+
+
+class ReportPacers:
+    """Reports that a decision reads have their own queue, so that no backlog of the others holds them up."""
+
+    def __init__(self) -> None:
+        self.usual = Pacer(FIGURES)
+        self.fast = Pacer(FIGURES)
 
 
 class ObserveStream:
@@ -86,13 +94,13 @@ class ObserveStream:
         if len(self._requests) < QUEUED_REQUESTS_MAX:
             self._requests.put(request)
 
-    async def run(self, pacer: Pacer) -> None:
+    async def run(self, pacers: ReportPacers) -> None:
         """Runs until disconnected. Raises InvalidMeasurement, or Unauthenticated after a revocation."""
         self._update_report_period(self._log.view())
         try:
             with self._tap_hub.register_stream(self):
                 await self._wait_first(
-                    self._tasks.spawn(self._read(pacer), f"observation {self._key}"),
+                    self._tasks.spawn(self._read(pacers), f"observation {self._key}"),
                     self._tasks.spawn(self._write(), f"requests to {self._key}"),
                     self._tasks.spawn(self._wait_until_revoked(), f"credential {self._key}"),
                 )
@@ -115,9 +123,9 @@ class ObserveStream:
         while True:
             await self._context.write(await self._requests.get())
 
-    async def _read(self, pacer: Pacer) -> None:
+    async def _read(self, pacers: ReportPacers) -> None:
         while isinstance(message := await self._context.read(), pb.Observation):
-            await pacer.wait_turn()
+            await (pacers.fast if self._period_s == PERIODS_S[0] else pacers.usual).wait_turn()
             match message.WhichOneof("kind"):
                 case "measurements":
                     await self._record_measurements(message.measurements)

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from registry.measurements import report_interval
 from tests.support.control_plane.canaries import CANARY, RESOLVER, ended, write
 from tests.support.control_plane.experiments import one, start
 from tests.support.control_plane.mesh_streams import begun
@@ -96,6 +97,15 @@ async def test_reports_from_one_caller_and_one_instance_roll_back_canary(sidecar
     await sidecars.canary(Interval="1h", Steps=[50])
     status = await ended(sidecars.client, "rolled-back")
     assert "calls failed (60.00%), but the limit is 1 %" in status["History"][-1]["Reason"]
+
+
+async def test_backlog_of_other_reports_does_not_hold_up_a_canary(sidecars: Sidecars, monkeypatch) -> None:
+    monkeypatch.setattr(report_interval, "REPORTS_PER_S", 0)  # as in a large mesh
+    monkeypatch.setattr(sidecars.client.registry.mesh._reports.usual, "wait_turn", asyncio.Event().wait)
+    await sidecars.canary(Interval="1h", Steps=[50])
+    await sidecars.tell("orders", answered(good=5), version="v2")
+    aggregator = sidecars.client.registry.aggregator
+    await until(lambda: aggregator.calls_to({"orders"}, 60), "the reports of the canary's instances")
 
 
 async def test_fake_failure_reports_from_one_caller_do_not_block_healthy_canary(sidecars: Sidecars) -> None:
