@@ -26,9 +26,10 @@ from ..measurements.graph import routed_service, service_and_subset
 from ..measurements.lateness import Gap, Gaps, ReportDates
 from ..measurements.meter import Meter
 from ..measurements.past_rules import PastRules
+from ..measurements.report_interval import PERIODS_S, period_s
 from ..measurements.reporter import CatalogCache, Report
-from ..measurements.tally import INSTANCE, METHOD, Edge, Part, Tally
-from ..measurements.window import SPAN_S, Batch, Window
+from ..measurements.tally import INSTANCE, METHOD, Edge, Part, Row, Tally
+from ..measurements.window import SPAN_S, Window
 from ..measurements.wire import (
     NOT_ALLOWED,
     Counted,
@@ -38,6 +39,7 @@ from ..measurements.wire import (
     parse_server_parts,
     parse_server_samples,
 )
+from .comeback import Comeback
 from .traffic import CachedTraffic, TrafficStore
 
 log = structlog.get_logger(__name__)
@@ -137,6 +139,7 @@ class Aggregator:
         )  # gets all servers' `Report.methods` with a reporter
         self.on_own_unnamed: Callable[[Sequence[Edge]], None] = lambda _: None  # gets `Report.unnamed`
         self.on_parts: Callable[[Sequence[tuple[Part, Tally]]], None] = lambda _: None  # also forwarded ones
+        self.comeback = Comeback(now)
         self._now = now
         self._to_leader = to_leader
         self._proof = proof
@@ -153,6 +156,7 @@ class Aggregator:
         self.store = TrafficStore(self._started_s, self._past_rules.with_causes)
         self._reconnected_s = self.complete_since_s
         self._gaps = Gaps()
+        self._was_crowded = False
         self._dates = ReportDates()
         self._told_s = self._started_s  # the leader has this follower's reports up to here
         self._answers = Window[Edge]()  # per answering instance, for the stop conditions of experiments
@@ -184,6 +188,18 @@ class Aggregator:
             if stalled_s >= LOSS_S or not self.leads:  # a follower forwards its late reports without dates
                 self._gaps.add(now - stalled_s, now + RECONNECT_S)
 
+    def _notice_comeback(self, now: float) -> None:
+        """The figures are incomplete until the proxies are back, and all report at their usual pace.
+
+        `complete_since_s` moves only twice, because the watches begin again each time.
+        """
+        is_crowded = self.comeback.is_crowded
+        if is_crowded or self._was_crowded:
+            self._gaps.add(self._started_s, now + RECONNECT_S)
+        if is_crowded != self._was_crowded:
+            self.complete_since_s = (self.comeback.deadline_s if is_crowded else now) + RECONNECT_S
+        self._was_crowded = is_crowded
+
     def gaps(self, since_s: float, until_s: float) -> list[Gap]:
         """Returns the parts of the span in which this server may have missed reports after it began."""
         return self._gaps.within(max(since_s, self._started_s), until_s)
@@ -201,10 +217,10 @@ class Aggregator:
     def collecting_since_s(self) -> float:
         return self._started_s
 
-    async def recent_traffic(self, span_s: float, period_s: int, *, is_dated: bool = False) -> CachedTraffic:
-        """Returns the traffic of the last `span_s` seconds. `period_s` is the sidecars' report interval."""
+    async def recent_traffic(self, span_s: float, period: int, *, is_dated: bool = False) -> CachedTraffic:
+        """Returns the traffic of the last `span_s` seconds. `period` is the sidecars' report interval."""
         now = self.now()
-        return await self.store.query_recent(now, span_s, now - self._started_s, period_s, is_dated=is_dated)
+        return await self.store.query_recent(now, span_s, now - self._started_s, period, is_dated=is_dated)
 
     def instance_tallies(self, service: str, span_s: float) -> tuple[Tally, ...]:
         """Returns one tally per instance: the calls that it reported answering in the last `span_s` seconds.
@@ -246,42 +262,47 @@ class Aggregator:
     def has_losses(self, service: str, since_s: float) -> bool:
         return self._incomplete.get(service, -math.inf) > since_s
 
-    def add_calls(self, counted: Counted, late_s: float = 0.0) -> None:
+    def add_calls(self, counted: Counted) -> None:
         """Counts a connected sidecar's calls. Counts nothing if `counted` raises InvalidMeasurement."""
-        tallies = list(counted)
-        self._record_calls(tallies, late_s)
+        self._add_calls(self.now(), list(counted))
+
+    def _add_calls(self, now: float, tallies: list[tuple[Edge, Tally]], late_s: float = 0.0) -> None:
+        self._record_calls(now, tallies, late_s)
         if not self.leads and (lost := _buffer(self._unsent, tallies)):
             self._count_lost(lost)
+            self._add_gap_for_drop(now)
 
     def on_sidecar_report(self, message: Report, sample: Sample) -> None:
         now = self.now()
         late_s = now - self._dates.date(now, sample.stream, sample.period_s)
         self.on_own(message.calls)
         self.on_own_unnamed(message.unnamed)
-        self.add_calls((pair for pair in message.calls if pair[1].has_activity or pair[0].reporter), late_s)
+        calls = [pair for pair in message.calls if pair[1].has_activity or pair[0].reporter]
+        self._add_calls(now, calls, late_s)
         if message.methods:
-            self._add_methods(message.methods)
+            self._add_methods(now, message.methods)
         parts = [pair for pair in message.parts if pair[1].has_activity]
-        self._record_parts(parts, (sample,), late_s)
+        self._record_parts(now, parts, (sample,), late_s)
         if self.leads:
             return
         self._unsent_samples[sample.stream] = sample
         for part, tally in parts:
             if part in self._unsent_parts or len(self._unsent_parts) < UNSENT_MAX:
                 self._unsent_parts.setdefault(part, Tally()).add(tally)
+            else:
+                self._add_gap_for_drop(now)
 
-    def _add_methods(self, tallies: Sequence[tuple[Edge, Tally]]) -> None:
+    def _add_methods(self, now: float, tallies: Sequence[tuple[Edge, Tally]]) -> None:
         self.on_own_methods(
             [(Part(METHOD, edge.destination, edge.route, edge.source), calls) for edge, calls in tallies]
         )
         judged = [pair for pair in tallies if pair[0].reporter]
         if self.leads:
-            self._record_methods(judged)
+            self._record_methods(now, judged)
         else:
             self._mark_incomplete(_buffer(self._unsent_methods, judged))
 
-    def _record_methods(self, tallies: Sequence[tuple[Edge, Tally]]) -> None:
-        now = self.now()
+    def _record_methods(self, now: float, tallies: Sequence[tuple[Edge, Tally]]) -> None:
         for meter in self.meters:
             for edge, tally in tallies:
                 if meter.target == edge.target:
@@ -289,59 +310,64 @@ class Aggregator:
         if tallies:
             self.on_judged_methods(tallies)
 
-    def add_forwarded_calls(self, counted: Counted) -> None:
-        """Counts the calls of another server's sidecars. Raises InvalidMeasurement."""
-        self._record_calls(list(counted))
-
     def on_follower_report(self, request: ReportRequest) -> None:
         """Counts the report that a follower sends to its leader. Raises InvalidMeasurement."""
         parts = list(parse_server_parts(request))
         samples = list(parse_server_samples(request))
         methods = list(parse_server_methods(request))
-        self.add_forwarded_calls(parse_server_calls(request))
-        self._record_methods(methods)
-        self._record_parts(parts, samples)
+        calls = list(parse_server_calls(request))
         now = self.now()
+        self._record_calls(now, calls)
+        self._record_methods(now, methods)
+        self._record_parts(now, parts, samples)
         self._connected |= dict.fromkeys(request.connected, now)
         self.store.count_dropped(now, not_allowed=request.not_allowed)
         if now - self._started_s >= ELECTION_S:
             self.store.count_dropped(now, lost=request.left_out)
             if request.gap_ms:
                 self._gaps.add(now - request.gap_ms / 1000, now)
+            elif request.left_out:  # a follower of 0.5.0 reports no gaps
+                self._add_gap_for_drop(now, REPORT_S)
             self._incomplete |= dict.fromkeys(request.incomplete, now)
             for meter in self.meters:
                 meter.has_losses |= service_and_subset(meter.target)[0] in request.incomplete
 
-    def _record_calls(self, tallies: list[tuple[Edge, Tally]], late_s: float = 0.0) -> None:
-        now = self.now()
-        edges = []
-        rows = []
+    def _record_calls(self, now: float, tallies: list[tuple[Edge, Tally]], late_s: float = 0.0) -> None:
+        state = self._view()
+        watched = self.rules.monitored(state).watched
+        usual: list[tuple[Edge, Row]] = []
+        judged: list[tuple[Edge, Row]] = []
         for edge, tally in tallies:
             if edge is NOT_ALLOWED:
                 self.store.count_dropped(now, not_allowed=tally.ended)
                 continue
             if has_news := tally.has_activity:
-                edges.append(edge.without_reporter)
-                rows.append(tally.row)
+                is_judged = edge.reporter or (watched and routed_service(edge) in watched)
+                (judged if is_judged else usual).append((edge.without_reporter, tally.row))
             if edge.reporter or (has_news and self.meters):
                 self._record_monitored(now, edge, tally)
-        if rows and not self.window.add_batch(Batch(now, tuple(edges), tuple(rows)), late_s):
-            self.store.count_dropped(now, lost=Tally.from_rows(rows).ended)
+        for rows, step_s in (judged, PERIODS_S[0]), (usual, period_s(state)):
+            if rows and (dropped := self.window.add_rows(now, rows, step_s, late_s)):
+                self.store.count_dropped(now, lost=Tally.from_rows(dropped).ended)
+                self._add_gap_for_drop(now, late_s)
         self.store.gauges.record_responses(now, tallies)
         self.on_any(tallies)
 
     def _record_parts(
-        self, parts: list[tuple[Part, Tally]], samples: Iterable[Sample], late_s: float = 0.0
+        self, now: float, parts: list[tuple[Part, Tally]], samples: Iterable[Sample], late_s: float = 0.0
     ) -> None:
-        now = self.now()
         if parts:
-            self.store.parts.add_batch(
-                Batch(now, [part for part, _ in parts], [tally.row for _, tally in parts]), late_s
-            )
+            rows = [(part, tally.row) for part, tally in parts]
+            if self.store.parts.add_rows(now, rows, period_s(self._view()), late_s):
+                self._add_gap_for_drop(now, late_s)
             self.store.gauges.record_responses(now, parts)
             self.on_parts(parts)
         for sample in samples:
             self.store.gauges.put(now, sample)
+
+    def _add_gap_for_drop(self, now: float, late_s: float = 0.0) -> None:
+        """The calls of a dropped report are those of the period before it was made."""
+        self._gaps.add(now - late_s - period_s(self._view()), now)
 
     def _record_monitored(self, now: float, edge: Edge, tally: Tally) -> None:
         """Counts calls for canaries and experiments separately, so other traffic cannot crowd them out."""
@@ -355,12 +381,14 @@ class Aggregator:
 
     async def run(self) -> None:
         """Once a second, the leader records the history and a follower reports to the leader."""
+        self.comeback.on_ready()
         while True:
             await asyncio.sleep(REPORT_S - self._now() % REPORT_S)  # aligned, so the ticks do not drift
             await self.tick()
 
     async def tick(self) -> None:
         now = self.now()
+        self._notice_comeback(now)
         self.store.expire(now)
         self._answers.expire(now)
         self._dates.expire(now)

@@ -4,14 +4,12 @@ import asyncio
 import random
 import secrets
 from collections import Counter
-from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 
 import grpc
 
 from weft.kernel.aio import Tasks
-from weft.kernel.pacing import Pacer
+from weft.kernel.pacing import FIGURES, Pacer
 from weft.pb.mesh.v1 import observe_pb2 as pb
 
 from ..catalog.state import State
@@ -24,10 +22,13 @@ from ..identity.credentials import REFUSED, is_still_valid
 from ..identity.errors import Unauthenticated
 from ..measurements.gauges import Sample, build_sample
 from ..measurements.report_interval import PERIODS_S, POPULAR_PERIOD_S, SERVICE_SERIES_MAX, period_s
-from ..measurements.reporter import CatalogCache, Report, Reporter
+from ..measurements.reporter import Report, Reporter
 from ..measurements.wire import count_calls
+from ..observe.aggregator import Aggregator
+from ..observe.comeback import SLOW_PERIOD_S
 from ..observe.scrapes import StreamScraper
 from ..observe.taps import TapHub
+from ..push.outbox import Outbox
 from ..replica.port import Log
 
 MEASUREMENTS_EVERY_S = 0.1
@@ -37,9 +38,19 @@ CALLS_PER_S = 2000
 limit."""
 QUEUED_REQUESTS_MAX = 64  # queued requests per sidecar
 RECHECK_S = 600.0  # how often an idle stream rechecks its credential, in case a wake-up is lost
+COMEBACK_RECHECK_S = PERIODS_S[-1]
+"""A slowed stream rechecks its period as often as it would report: no key fires when a watch begins, or when
+all proxies are back."""
 
 Context = grpc.aio.ServicerContext[Any, Any]
-Take = Callable[[Report, Sample], None]
+
+
+class ReportPacers:
+    """Reports that a decision reads have their own queue, so that no backlog of the others holds them up."""
+
+    def __init__(self) -> None:
+        self.usual = Pacer(FIGURES)
+        self.fast = Pacer(FIGURES)
 
 
 class ObserveStream:
@@ -49,12 +60,11 @@ class ObserveStream:
         tasks: Tasks,
         record: CredentialRecord,
         context: Context,
-        rules: CatalogCache,
-        take: Take,
+        aggregator: Aggregator,
         tap_hub: TapHub,
         series: Counter[str],
     ) -> None:
-        """Sets up one sidecar's stream of measurement reports. `take` is called with each report.
+        """Sets up one sidecar's stream of measurement reports.
 
         `series` is shared by all streams, and adds up the sizes of their last reports, by service.
         """
@@ -65,30 +75,32 @@ class ObserveStream:
         self._record = record
         self.instance_key = self._key = record.instance_key
         self._context = context
-        self._on_report = take
+        self._on_report = aggregator.on_sidecar_report
+        self._comeback = aggregator.comeback
+        self._may_slow_down = True  # until a decision has needed its reports
         self._tap_hub = tap_hub
-        self._reporter = Reporter(rules, _require_instance(log.view(), self._key))
+        self._reporter = Reporter(aggregator.rules, _require_instance(log.view(), self._key))
         self.service = self._reporter.service
         # A random stream id. The instance key is not unique while one sidecar replaces another.
         self._id = secrets.randbits(64)
         self._period_s = 0  # the reporting period last sent to the sidecar
         self._paths = pb.Pace.PATHS_UNSPECIFIED  # likewise
         self._next_at = 0.0  # the earliest time to process the next report
-        self._requests: asyncio.Queue[pb.ObservationRequest] = asyncio.Queue(QUEUED_REQUESTS_MAX)
+        self._requests = Outbox[pb.ObservationRequest]()
         self.scraper = StreamScraper(self.send_request)
 
     def send_request(self, request: pb.ObservationRequest) -> None:
         """Queues a request to the sidecar without blocking. Drops it if the queue is full."""
-        with suppress(asyncio.QueueFull):
-            self._requests.put_nowait(request)
+        if len(self._requests) < QUEUED_REQUESTS_MAX:
+            self._requests.put(request)
 
-    async def run(self, pacer: Pacer) -> None:
+    async def run(self, pacers: ReportPacers) -> None:
         """Runs until disconnected. Raises InvalidMeasurement, or Unauthenticated after a revocation."""
         self._update_report_period(self._log.view())
         try:
             with self._tap_hub.register_stream(self):
                 await self._wait_first(
-                    self._tasks.spawn(self._read(pacer), f"observation {self._key}"),
+                    self._tasks.spawn(self._read(pacers), f"observation {self._key}"),
                     self._tasks.spawn(self._write(), f"requests to {self._key}"),
                     self._tasks.spawn(self._wait_until_revoked(), f"credential {self._key}"),
                 )
@@ -111,9 +123,9 @@ class ObserveStream:
         while True:
             await self._context.write(await self._requests.get())
 
-    async def _read(self, pacer: Pacer) -> None:
+    async def _read(self, pacers: ReportPacers) -> None:
         while isinstance(message := await self._context.read(), pb.Observation):
-            await pacer.wait_turn()
+            await (pacers.fast if self._period_s == PERIODS_S[0] else pacers.usual).wait_turn()
             match message.WhichOneof("kind"):
                 case "measurements":
                     await self._record_measurements(message.measurements)
@@ -147,8 +159,12 @@ class ObserveStream:
             wanted_s = (
                 random.randint(wanted_s + 1, wanted_s + POPULAR_PERIOD_S) if is_first else POPULAR_PERIOD_S
             )
+        if self._may_slow_down and self._comeback.is_crowded:
+            self._may_slow_down = not self._reporter.may_be_evidence(state)
+            if self._may_slow_down and wanted_s <= PERIODS_S[-1]:
+                wanted_s = SLOW_PERIOD_S
         paths = self._reporter.wanted_paths(state)
-        if (wanted_s, paths) != (self._period_s, self._paths) and not self._requests.full():
+        if (wanted_s, paths) != (self._period_s, self._paths) and len(self._requests) < QUEUED_REQUESTS_MAX:
             self._period_s = wanted_s
             self._paths = paths
             pace = pb.Pace(period_ms=wanted_s * 1000, takes_successes=True, paths=paths)
@@ -169,7 +185,8 @@ class ObserveStream:
             while is_still_valid(state := self._log.view(), self._record):
                 self._reporter.mark_connected(state)
                 self._update_report_period(state)
-                await self._log.wait(keys, state.index, RECHECK_S)
+                wait_s = RECHECK_S if self._comeback.is_over else COMEBACK_RECHECK_S
+                await self._log.wait(keys, state.index, wait_s)
         finally:
             self._reporter.mark_disconnected()
 

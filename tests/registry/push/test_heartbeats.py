@@ -2,17 +2,24 @@
 
 import asyncio
 import time
+from types import SimpleNamespace
 
 import pytest
 
+from registry.catalog.state import State
+from registry.errors import NotReady
+from registry.observe.comeback import Comeback
+from registry.observe.proxies import ProxyStatus
 from registry.push import heartbeats
-from registry.push.heartbeats import interval_s
+from registry.push.announcements import Announcements
+from registry.push.heartbeats import Heartbeats, interval_s
+from registry.push.outbox import Outbox
 from tests.support.control_plane.catalog import add_server
 from tests.support.control_plane.enrolment import hello
 from tests.support.control_plane.mesh_streams import ORDERS, WEB, Sidecar, proxy_hello
 from tests.support.control_plane.registry import running_registry
 from tests.support.waiting import until
-from weft.kernel.pacing import STEP_S, in_step
+from weft.kernel.pacing import STEP_S, LoopLag, in_step
 from weft.kernel.troubles import Trouble
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.features import HEARTBEATS, SERVERS
@@ -66,6 +73,22 @@ async def test_heartbeats_of_many_streams_come_in_groups():
     assert len(due) <= 5
 
 
+async def test_next_heartbeat_follows_the_answer_and_not_an_unasked_one():
+    stream = SimpleNamespace(outbox=Outbox(), status=ProxyStatus("web", "web", "", 0))
+    sender = Heartbeats(stream, (), LoopLag(), Comeback(time.monotonic))
+    sender.send()
+    await asyncio.sleep(60)
+    assert (len(stream.outbox), stream.status.is_silent) == (1, True)
+    for _ in range(2):
+        sender.on_answer(pb.Heartbeat())
+        await asyncio.sleep(2)
+    assert (len(stream.outbox), stream.status.is_silent) == (2, False)
+    sender.on_answer(pb.Heartbeat())
+    sender.stop()
+    await asyncio.sleep(60)
+    assert (len(stream.outbox), stream.status.is_silent) == (2, False)
+
+
 async def test_sidecar_that_answers_no_heartbeat_is_stale_until_it_does(client, channel, monkeypatch):
     monkeypatch.setattr(heartbeats, "HUNG_S", 0.05)
     monkeypatch.setattr(heartbeats, "INTERVAL_MIN_S", 600)
@@ -93,6 +116,15 @@ async def test_servers_are_announced_at_the_start_and_at_each_change(client, cha
     assert await next_servers() == pb.Delta(servers=[own])
     await client.registry._writer.propose(lambda stamp: add_server(stamp, "127.0.0.1", 1))
     assert await next_servers() == pb.Delta(servers=[own, "127.0.0.1:1"])
+
+
+async def test_announcements_wait_while_the_catalog_is_empty():
+    async def wait(keys, after_index, _timeout_s):
+        assert not State().has_changed(keys, after_index), "the loop would never yield"
+        raise NotReady("closed")
+
+    with pytest.raises(NotReady):
+        await Announcements(SimpleNamespace(view=State, wait=wait), tuple).run()
 
 
 async def test_sidecar_with_fixed_addresses_gets_no_announcement(client, channel):
