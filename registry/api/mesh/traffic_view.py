@@ -99,12 +99,15 @@ class TrafficView:
 
     def unless_missed(self, health: Health) -> Health:
         """The few good calls that were reported during a gap say nothing of that time."""
-        return Health.UNKNOWN if health is Health.OK and self._is_in_past_gap else health
+        return Health.UNKNOWN if health is Health.OK and self._is_mostly_missed else health
 
     @cached_property
-    def _is_in_past_gap(self) -> bool:
+    def _is_mostly_missed(self) -> bool:
+        """A live window's calls are news, unless some were dropped."""
+        if self.is_live and not self.traffic.left_out.lost:
+            return False
         gaps = self._aggregator.gaps(self.traffic.since_s, self.traffic.until_s)
-        return not self.is_live and 2 * sum(gap.until_s - gap.since_s for gap in gaps) > self.traffic.span_s
+        return 2 * sum(gap.until_s - gap.since_s for gap in gaps) > self.traffic.span_s
 
     @cached_property
     def without_calls(self) -> Health:
@@ -228,8 +231,8 @@ def render_coverage(call: Call, traffic: Traffic, *own_notes: str) -> Coverage:
     if gaps := aggregator.gaps(traffic.since_s, traffic.until_s):
         times = f"{to_rfc3339(call, gaps[0].since_s)} and {to_rfc3339(call, gaps[-1].until_s)}"
         notes.append(
-            f"Calls between {times} may be missing, because a server stood still or was cut off. "
-            "So rates may be too low, and failures and whole services may not show."
+            f"Calls between {times} may be missing, because a server stood still, or was starting, full or cut "
+            "off. So rates may be too low, and failures and whole services may not show."
         )
     if lost:
         some = f"Up to {lost:,}" if reads_all else "Some"

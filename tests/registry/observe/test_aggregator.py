@@ -49,7 +49,10 @@ async def test_time_with_dropped_reports_is_a_gap_and_not_healthy(mesh, monkeypa
         if full == "0.5.0":
             mesh.aggregator.on_follower_report(ReportRequest(left_out=9))
     await mesh.runs(1)
-    assert (await mesh.get("graph"))["Incomplete"]
+    live = await mesh.get("graph?window=10s")
+    assert live["Incomplete"]
+    if "instances" not in full:
+        assert "ok" not in [edge["State"] for edge in live["Edges"]]
     step = (await mesh.get("history"))["Points"][2]
     found = await mesh.get(f"graph?at={step['Time']}")
     assert [pick(edge, "State") for edge in found["Edges"]] == [("unknown",)]
