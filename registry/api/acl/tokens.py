@@ -185,9 +185,9 @@ async def create(call: Call, body: bodies.TokenBody) -> Reply:
         raise BadRequest("AuthMethod: must be empty; only a login sets it")
     if not row.accessor_id:
         row = replace(row, accessor_id=generate_id(call))
+    row, secret = _encrypt_secret(call, row, body["SecretID"])
     if get_token(latest_state(call), row.accessor_id):
         raise Conflict(f"AccessorID: token {row.accessor_id} exists already")
-    row, secret = _encrypt_secret(call, row, body["SecretID"])
     _refuse_public_secret(call, row.accessor_id, secret)
     await store(call, row, Mode.CREATE)
     return call.json(_render_token(call, row.accessor_id, secret))
