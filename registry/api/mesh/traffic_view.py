@@ -231,8 +231,8 @@ def render_coverage(call: Call, traffic: Traffic, *own_notes: str) -> Coverage:
     if gaps := aggregator.gaps(traffic.since_s, traffic.until_s):
         times = f"{to_rfc3339(call, gaps[0].since_s)} and {to_rfc3339(call, gaps[-1].until_s)}"
         notes.append(
-            f"Calls between {times} may be missing, because a server stood still, or was starting, full or cut "
-            "off. So rates may be too low, and failures and whole services may not show."
+            f"Calls between {times} may be missing, because a server stood still, or was starting, full or "
+            "cut off. So rates may be too low, and failures and whole services may not show."
         )
     if lost:
         some = f"Up to {lost:,}" if reads_all else "Some"
