@@ -2,18 +2,22 @@
 
 import json
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.e2e.cluster.upgrading import upgrade
 from tests.e2e.versions import HOST, Version, application, calling
+from tests.support.forking import WEFT
 from tests.support.processes import Processes, free_port
 from tests.support.real_processes.dev_mesh import in_thread
+from tests.support.real_processes.released import released_weft
 from tests.support.real_processes.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually, until
 from weft.identity.credential import Credential
@@ -31,16 +35,23 @@ class Shop:
 
 @pytest.fixture
 def shop(tmp_path: Path) -> Iterator[Shop]:
+    with running_shop(tmp_path, WEFT, WEFT) as running:
+        yield running
+
+
+@contextmanager
+def running_shop(folder: Path, servers: tuple[str, ...], sidecars: tuple[str, ...]) -> Iterator[Shop]:
+    """`servers` and `sidecars` are the commands of their releases."""
     with ExitStack() as stack:
-        cluster = stack.enter_context(running_servers(tmp_path, 3))
-        processes = stack.enter_context(Processes(tmp_path))
+        cluster = stack.enter_context(running_servers(folder, 3, servers))
+        start = partial(sidecar, stack.enter_context(Processes(folder)), sidecars)
         home = cluster.followers()[0]
         port = free_port()
         apps = [stack.enter_context(application(Version(name))) for name in ("v1", "v2")]
         for number, app in enumerate(apps, 1):
-            sidecar(processes, home, f"sale-{number}", "sale", app.port, {}, version=app.name)
+            start(home, f"sale-{number}", "sale", app.port, {}, version=app.name)
         upstream = {"DestinationName": "sale", "LocalBindPort": port, "Config": {"protocol": "http"}}
-        sidecar(processes, home, "shopper", "shopper", 1, {"Upstreams": [upstream]})
+        start(home, "shopper", "shopper", 1, {"Upstreams": [upstream]})
         intention = "/v1/connect/intentions/exact?source=shopper&destination=sale"
         home.ok("PUT", intention, {"Action": "allow"})
         subsets = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}
@@ -50,7 +61,14 @@ def shop(tmp_path: Path) -> Iterator[Shop]:
 
 
 def sidecar(
-    processes: Processes, home: Server, name: str, service: str, port: int, proxy: dict[str, Any], **meta: str
+    processes: Processes,
+    weft: tuple[str, ...],
+    home: Server,
+    name: str,
+    service: str,
+    port: int,
+    proxy: dict[str, Any],
+    **meta: str,
 ) -> None:
     connect = {"SidecarService": {"Port": free_port(), "Checks": [], "Proxy": proxy}}
     definition = {
@@ -65,7 +83,7 @@ def sidecar(
     path = home.folder / f"{name}.credential"
     Credential.from_json(json.dumps(told)).write(path)
     admin = f"{HOST}:{free_port()}"
-    processes.start_weft(name, "sidecar", "--credential", str(path), "--admin-address", admin)
+    processes.start(name, [*weft, "sidecar", "--credential", str(path), "--admin-address", admin])
 
 
 def canary(server: Server) -> Any:
@@ -153,3 +171,35 @@ async def test_failing_canary_is_rolled_back_after_leader_failover(shop: Shop) -
     reason = (await in_thread(canary, home))["Status"]["History"][-1]["Reason"]
     assert "calls failed" in reason
     assert home.call("GET", "/v1/config/service-splitter/sale")[0] == 404
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_leader_new", [True, False], ids=["to a new leader", "to an old leader"])
+async def test_reports_of_the_other_release_roll_back_a_canary_in_an_upgrade(tmp_path, is_leader_new):
+    """The sidecars and one follower have the release that the leader has not."""
+    previous = released_weft(tmp_path)
+    entry = {
+        "Kind": "service-canary",
+        "Name": "sale",
+        "ServiceSubset": "v2",
+        "Steps": [50, 100],
+        "Interval": "1h",
+    }
+    with running_shop(tmp_path, previous, previous if is_leader_new else WEFT) as shop:
+        home = shop.home
+        others = [server for server in shop.cluster.servers if server is not home]
+        async with calling(shop.url) as calls:
+            await until(lambda: calls.latest(40) == {"v1"}, "calls to v1")
+            before = calls.failed
+            await in_thread(home.ok, "PUT", "/v1/config", entry)
+            await until(lambda: "v2" in calls.latest(40), "calls to v2")
+            for server in others if is_leader_new else [home]:
+                await in_thread(upgrade, server)
+                await in_thread(shop.cluster.when_ready)
+            leader = await in_thread(leader_elsewhere, shop)
+            assert (leader.weft == WEFT, calls.failed) == (is_leader_new, before)
+            await in_thread(eventually, lambda: phase(home) == "running", "it goes on")
+            shop.v2.status = 500
+            await in_thread(eventually, lambda: phase(home) == "rolled-back", "its end", 90)
+            await until(lambda: calls.latest(60) == {"v1"}, "all calls go to v1 again")
+        assert "calls failed" in (await in_thread(canary, home))["Status"]["History"][-1]["Reason"]
