@@ -63,13 +63,19 @@ def measure_before(reports: Reports, span_s: float) -> Before:
 
 
 class Check:
-    """Refused calls count as bad only with `counts_refusals`, because a restored guard is meant to refuse."""
+    """Refused calls count as bad only with `counts_refusals`, because a restored guard is meant to refuse.
 
-    def __init__(self, before: Before, now_s: float, *, counts_refusals: bool) -> None:
+    Until `complete_since_s`, sidecars still return from a lost server, and report calls from before the step.
+    """
+
+    def __init__(
+        self, before: Before, now_s: float, *, counts_refusals: bool, complete_since_s: float = 0.0
+    ) -> None:
         self._before = before
         self._counts_refusals = counts_refusals
         self._began_s = now_s + SETTLE_S
         self._worse_since_s = self._began_s
+        self._obeyed_since_s = max(self._began_s, complete_since_s)
         self.is_over = False
         self.is_no_worse = not before.calls.successes
 
@@ -81,7 +87,8 @@ class Check:
         before = self._before.calls
         after = self._seen(reports, span_s)
         latest = self._seen(reports, min(span_s, MOMENT_S))
-        self.is_no_worse = self.is_no_worse or self._has_proved_itself(reports, now_s - self._began_s)
+        if not self.is_no_worse and now_s > self._obeyed_since_s:
+            self.is_no_worse = self._has_proved_itself(reports, now_s - self._obeyed_since_s)
         if self._is_level(after) or (self._is_level(latest) and _is_worse(after.without(latest), latest)):
             self._worse_since_s = now_s
             self.is_over = now_s >= self._began_s + CHECK_S

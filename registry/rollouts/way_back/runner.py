@@ -142,7 +142,9 @@ class WayBack:
                 self._taken[key] = _Taken(step, self._new_check(step, Before.from_finding(finding)))
 
     def _new_check(self, step: Step, before: Before) -> Check:
-        return Check(before, self._aggregator.now(), counts_refusals=step.only_routes)
+        now_s = self._aggregator.now()
+        complete_since_s = self._aggregator.complete_since_s
+        return Check(before, now_s, counts_refusals=step.only_routes, complete_since_s=complete_since_s)
 
     async def _resume(self, held: _Held) -> None:
         if not held.step.is_current(self._view()):

@@ -97,6 +97,15 @@ async def test_new_leader_goes_on_checking_a_rollback(shop):
     assert "Checking" not in (await shop.get("canaries"))[0]
 
 
+async def test_new_leader_takes_no_early_report_as_proof_that_a_rollback_has_helped(shop):
+    await rolled_back(shop)
+    shop.elect()
+    await run_canary(shop, 8, lambda: shop.both(GOOD, target="v1.orders"))
+    assert (await shop.get("canaries"))[0].get("Checking")
+    await run_canary(shop, 8, lambda: shop.both(GOOD, target="v1.orders"))
+    assert "Checking" not in (await shop.get("canaries"))[0]
+
+
 async def test_rollback_that_cannot_be_put_back_says_so(shop):
     await rolled_back(shop)
     await stop(shop, "v2")
