@@ -48,10 +48,12 @@ _H2LOAD_S_MAX = 120.0
 _SERIALIZABLE = etcd.RangeRequest.FromString(b"\x38\x01")  # field 7, which our copy of the proto lacks
 
 
-def registration(number: int) -> bytes:
+def registration(number: int, version: int = COMMAND_VERSION) -> bytes:
     """A command that registers this service with a changed row."""
     stamp = Stamp(int(time.time() * 1000), os.urandom(REQUEST_ID_BYTES))
-    return register(stamp, _NODE, [_row(number)]).SerializeToString()
+    command = register(stamp, _NODE, [_row(number)])
+    command.version = version
+    return command.SerializeToString()
 
 
 def _row(number: int) -> Service:
@@ -78,8 +80,9 @@ class Target(Protocol):
 class WeftTarget:
     """The leader of a Weft cluster: writes over the servers' own protocol, reads of a row over HTTP."""
 
-    def __init__(self, told: dict[str, Any], link: Link, http: str) -> None:
+    def __init__(self, told: dict[str, Any], link: Link, http: str, version: int) -> None:
         self._link = link
+        self._version = version
         self._address = http
         self._http = aiohttp.ClientSession(
             headers={"X-Consul-Token": told["token"]}, connector=aiohttp.TCPConnector(limit=0)
@@ -92,19 +95,20 @@ class WeftTarget:
         deadline = time.monotonic() + 30
         while time.monotonic() < deadline:
             for at, address in enumerate(told["servers"]):
-                about = await _identify(address, contexts)
+                opened = await _identify(address, contexts)
+                about = opened.identity
                 if about.cluster_id and about.leader == about.address:
                     link = Link(
                         Peer(about.server_id, address), _opening(about), contexts, random.random, Flusher()
                     )
                     while not link.is_connected and time.monotonic() < deadline:  # noqa: ASYNC110 - no event
                         await asyncio.sleep(0.05)
-                    return cls(told, link, told["http"][at])
+                    return cls(told, link, told["http"][at], opened.version)
             await asyncio.sleep(0.2)
         raise LoadFailed("no server says that it leads")
 
     async def write(self, number: int) -> None:
-        answer = await self._link.call(raft.Call(command=registration(number)))
+        answer = await self._link.call(raft.Call(command=registration(number, self._version)))
         if answer.outcome != raft.Answer.APPLIED or answer.code:
             raise LoadFailed(f"a write was refused: {answer.message}")
 
@@ -142,7 +146,7 @@ def _opening(about: raft.Identity) -> Callable[[str], raft.Opening]:
     return opening
 
 
-async def _identify(address: str, contexts: PeerContexts) -> raft.Identity:
+async def _identify(address: str, contexts: PeerContexts) -> raft.Opened:
     opening = raft.Opening(protocol=PROTOCOL, identify=raft.IdentifyRequest())
     made, opened = await connection.dial(
         address,
@@ -154,7 +158,7 @@ async def _identify(address: str, contexts: PeerContexts) -> raft.Identity:
     )
     made.flush_and_close()
     await made.wait_closed()
-    return opened.identity
+    return opened
 
 
 class EtcdTarget:
