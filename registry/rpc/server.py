@@ -14,7 +14,13 @@ from weft.pb.peering.v1 import peering_pb2_grpc
 from weft.pb.registration.v1 import registration_pb2_grpc
 from weft.pb.server.v1 import server_pb2_grpc
 
-from ..limits.settings import GRPC_CONNECTIONS_MAX, GRPC_STREAMS_PER_CONNECTION_MAX, HEAD_TIMEOUT_S
+from ..limits.settings import (
+    GRPC_CALLS_MAX,
+    GRPC_CONNECTIONS_MAX,
+    GRPC_STREAMS_PER_CONNECTION_MAX,
+    HEAD_TIMEOUT_S,
+)
+from ..observe import comeback
 from ..push.deltas import DeltaEncoder
 from .agents import Agents
 from .interceptor import Interceptor
@@ -38,6 +44,11 @@ _OPTIONS = (
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.max_concurrent_streams", GRPC_STREAMS_PER_CONNECTION_MAX),
     ("grpc.max_allowed_incoming_connections", GRPC_CONNECTIONS_MAX),
+    # grpc.aio takes up new calls one by one. gRPC would cancel some of a backlog of over 1,000, and any
+    # after 30 s. After a cold start, those sidecars would repeat their handshakes.
+    ("grpc.server.max_pending_requests", GRPC_CALLS_MAX),
+    ("grpc.server.max_pending_requests_hard_limit", GRPC_CALLS_MAX),
+    ("grpc.server_max_unrequested_time_in_server", int(comeback.LONGEST_S)),
     ("grpc.server_handshake_timeout_ms", int(HEAD_TIMEOUT_S * 1000)),
 )
 

@@ -1,6 +1,8 @@
 """Limits of the gRPC face: rates, and calls under way."""
 
 import asyncio
+import contextlib
+import time
 
 import grpc
 import pytest
@@ -43,6 +45,22 @@ async def test_concurrent_calls_per_source_are_limited_and_slots_are_released(
             await fourth.delta()
         await until(lambda: calls.total == 0)
         assert client.registry.limits.counts()[Limit.GRPC_CALLS_OF_SOURCE] == 1
+
+
+async def test_calls_that_pile_up_at_a_busy_server_are_not_cancelled() -> None:
+    async with running_registry() as client:
+        trust = grpc.ssl_channel_credentials(client.registry.registry_ca_pem.encode())
+        own_connection = [("grpc.use_local_subchannel_pool", 1)]
+        with contextlib.ExitStack() as stack:
+            calls = []
+            for _ in range(15):  # the server's event loop stands still meanwhile
+                channel = stack.enter_context(
+                    grpc.secure_channel(client.registry.grpc, trust, own_connection)
+                )
+                calls += [channel.unary_unary("/unknown.Service/Method").future(b"") for _ in range(100)]
+            time.sleep(0.3)  # noqa: ASYNC251
+            codes = await asyncio.to_thread(lambda: {waiting.code() for waiting in calls})
+    assert codes == {grpc.StatusCode.UNIMPLEMENTED}
 
 
 def with_option(monkeypatch: pytest.MonkeyPatch, name: str, value: int) -> None:
