@@ -153,8 +153,11 @@ async def run_until_first(*works: Coroutine[Any, Any, Any]) -> None:
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        await _cancel_and_wait({task for task in tasks if not task.done()})
-        errors = [error for task in tasks if not task.cancelled() and (error := task.exception())]
+        try:
+            await _cancel_and_wait({task for task in tasks if not task.done()})
+        finally:  # also if the wait is cancelled, or asyncio would log that nobody has read the errors
+            ended = [task for task in tasks if task.done() and not task.cancelled()]
+            errors = [error for task in ended if (error := task.exception())]
     if errors:
         raise errors[0]
 

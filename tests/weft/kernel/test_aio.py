@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import errno
+import gc
 import os
 
 import pytest
@@ -193,3 +194,28 @@ async def test_ticks_missed_in_a_stall_are_skipped(late_s: float) -> None:
     await aio.next_tick(1)
     await asyncio.sleep(late_s)
     assert 0.5 <= aio.time_to_next_tick(1) <= 1.5
+
+
+async def test_run_until_first_leaves_no_unread_error_when_cancelled_in_its_clean_up() -> None:
+    is_cleaning_up = asyncio.Event()
+    unread = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: unread.append(context["message"]))
+
+    async def fail() -> None:
+        raise ConnectionError
+
+    async def end_slowly() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            is_cleaning_up.set()
+            await asyncio.sleep(0.01)
+
+    task = asyncio.create_task(aio.run_until_first(fail(), end_slowly()))
+    await is_cleaning_up.wait()
+    task.cancel()
+    await asyncio.wait([task])
+    await asyncio.sleep(0.02)
+    del task
+    gc.collect()
+    assert unread == []
