@@ -209,7 +209,7 @@ class Scale:
     async def _snapshots(self) -> None:
         """Triggers snapshots by pretending that the log has grown."""
         while True:
-            self.log.on_log_written(SNAPSHOT_AFTER_BYTES)
+            self.log.on_log_written(SNAPSHOT_AFTER_BYTES, 1)
             await asyncio.sleep(0.05)
 
     async def all_at_once(self, woken: Woken) -> dict[str, Any]:

@@ -150,6 +150,9 @@ class LocalLog:
     def status(self) -> Status:
         return Status("", (), False, self._state.index, self._state.index, durable=True)
 
+    def is_leader(self) -> bool:
+        return False
+
     def leader_contact(self) -> tuple[bool, float]:
         return False, 0.0
 

@@ -82,7 +82,7 @@ class LeaderClient:
 
     @property
     def is_elsewhere(self) -> bool:
-        return not self._log.status().is_leader
+        return not self._log.is_leader()
 
     def _address(self, port_meta: str) -> str:
         """Returns the leader's address for the port that `port_meta` names. Raises NotReady if unknown."""

@@ -191,14 +191,13 @@ class Reporter:
         parts = [*parse_sidecar_parts(message, self.service), *forbidden]
         methods = message.methods[:]
         named = set(message.grpc_only_callers.split("\n", CALLS_MAX))
-        unnamed = [
-            edge for edge, tally in calls if edge.inbound and edge.source not in named and tally.is_admitted
-        ]
+        inbound = [pair for pair in calls if pair[0].inbound]
+        unnamed = [edge for edge, tally in inbound if edge.source not in named and tally.is_admitted]
         report = Report(calls, parts, list(self._method_calls(state, methods)) if methods else (), unnamed)
-        if received := [tally for edge, tally in report.calls if edge.inbound and not _is_refused(tally)]:
+        if received := [tally for _, tally in inbound if not (tally.refused and _is_refused(tally))]:
             report.parts.append((Part(INSTANCE, self.service, self.instance), Tally.merge(received)))
-        for edge, tally in calls:
-            if tally.queued and edge.inbound:
+        for edge, tally in inbound:
+            if tally.queued:
                 (gauge := Tally()).open = tally.queued
                 report.parts.append((Part(QUEUE, self.service, self.instance, edge.source), gauge))
         if message.instances:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from functools import lru_cache
-from itertools import chain, islice, product
+from itertools import chain, islice, product, repeat
 
 from google.protobuf.message import DecodeError
 
@@ -84,10 +84,10 @@ def parse_sidecar_calls(
     """
     _require(count_calls(message) <= CALLS_MAX, f"more than {CALLS_MAX} calls in one message")
     others = (
-        (_sidecar_edge(service, call.side, call.peer, call.route, call.target), call, _parse_tally(call))
-        for call in message.calls
+        ((_sidecar_edge(service, call.side, call.peer, call.route, call.target), call), _parse_tally(call))
+        for call in message.calls[:]
     )
-    for edge, call, tally in chain(others, _parse_successes(message.successes, service)):
+    for (edge, call), tally in chain(others, _parse_successes(message.successes, service)):
         if linked and edge.inbound and linked(call.target):
             edge = edge._replace(destination=call.target)
         if (credited := credit(edge)) is not None:
@@ -105,8 +105,8 @@ def count_calls(message: Measurements) -> int:
     return len(message.calls) + len(message.successes.edges)
 
 
-def _parse_successes(columns: Successes, service: str) -> Iterator[tuple[Edge, Measurement, Tally]]:
-    """Decodes the columnar form of successful calls, and yields the edge, Measurement and Tally of each.
+def _parse_successes(columns: Successes, service: str) -> Iterator[tuple[tuple[Edge, Measurement], Tally]]:
+    """Decodes the columnar form of successful calls into the edge, Measurement and Tally of each.
 
     The result is the same as for an item of `Measurements.calls`, but each Measurement has only its `target`.
     """
@@ -117,12 +117,11 @@ def _parse_successes(columns: Successes, service: str) -> Iterator[tuple[Edge, M
     firsts = columns.fine_first[:]
     are_equal = len(edges) == len(counts) == len(sums_s) == len(fines) == len(firsts)
     _require(are_equal, "the columns differ in length")
-    for names, count, sum_s, fine, first in zip(edges, counts, sums_s, fines, firsts, strict=True):
-        if count > COUNT_MAX or not 0.0 <= sum_s <= SECONDS_MAX:  # also refuses NaN
-            raise _invalid_error("call counts or the latency sum are out of range")
-        tally = Tally(count, 0, _parse_fine(fine, first), sum_s)
-        edge, call = _encoded_edge(service, names)
-        yield edge, call, tally
+    are_in_range = max(counts, default=0) <= COUNT_MAX and min(sums_s, default=0) >= 0
+    # The sum also refuses NaN.
+    _require(are_in_range and sum(sums_s) <= SECONDS_MAX, "call counts or the latency sum are out of range")
+    tallies = map(Tally, counts, repeat(0), map(_parse_fine, fines, firsts, strict=True), sums_s)
+    return zip(map(_encoded_edge, repeat(service), edges), tallies, strict=True)
 
 
 @lru_cache(maxsize=EDGES_CACHED)
@@ -417,7 +416,7 @@ def _parse_common_fields(tally: Tally, call: Measurement | CallTally) -> Tally:
 
 
 def _parse_fine(fine: bytes, first: int) -> int:
-    if len(fine) % _FINE_BYTES or first + len(fine) // _FINE_BYTES > FINE_BUCKETS:
+    if (size := len(fine)) % _FINE_BYTES or first + size // _FINE_BYTES > FINE_BUCKETS:
         raise _invalid_error(
             f"the fine-grained latency histogram is malformed or has over {FINE_BUCKETS} buckets"
         )

@@ -51,8 +51,8 @@ class DriverEvents(Protocol):
     def on_config_change(self, config: Config) -> None:
         """Called when the Raft membership has changed."""
 
-    def on_log_written(self, size_bytes: int) -> None:
-        """Called after `size_bytes` were appended to the log."""
+    def on_log_written(self, size_bytes: int, entries: int) -> None:
+        """Called after so many entries were appended to the log."""
 
     def on_snapshot_install(self) -> None:
         """Called before the leader's snapshot replaces the log, which makes a local snapshot useless."""
@@ -311,7 +311,7 @@ class Driver:
         else:
             for part in parts:
                 self.entries.record_write(part, hard_state)
-            self._events.on_log_written(result)
+            self._events.on_log_written(result, sum(map(len, parts)))
             self._advance(batch)
 
     async def run(self) -> None:
@@ -352,7 +352,7 @@ class Driver:
                 size = await self._disk.run(lambda: self._append(parts, hard_state))
                 for part in parts:
                     self.entries.record_write(part, hard_state)
-                self._events.on_log_written(size)
+                self._events.on_log_written(size, len(entries))
             if not self._closed:
                 self._flusher.run(lambda: self._advance([ready]))
         except DiskFull as error:

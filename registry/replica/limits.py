@@ -14,8 +14,11 @@ RESERVE_BYTES = 1024 * 1024
 file system's journal, which takes milliseconds on a shared disk."""
 
 SNAPSHOT_AFTER_BYTES = 64 * 1024 * 1024
-"""A snapshot is due after this much log, which takes a second to replay if it holds registrations.
-Large config entries take up to a minute."""
+"""A snapshot is due after this much log at the latest. Large config entries take up to a minute to replay."""
+
+SNAPSHOT_AFTER_ENTRIES = 8192
+"""It is also due after this many entries, once the log is as large as the last snapshot. So many
+registrations take two seconds to replay, and a tenth of that to load from a snapshot."""
 
 SNAPSHOT_SLICE_S = 0.002
 """Encoding or restoring a snapshot yields after this time, so that readers and the election timer run."""

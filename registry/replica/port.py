@@ -78,6 +78,9 @@ class Log(Protocol):
     def leader_contact(self) -> tuple[bool, float]:
         """The part of `status` that each read reports: whether a leader is known, and `last_contact_s`."""
 
+    def is_leader(self) -> bool:
+        """The part of `status` that each write and each sidecar's report asks for."""
+
     async def wait(self, keys: Collection[WatchKey], after_index: int, timeout_s: float) -> None:
         """Waits until one of the keys has an index above `after_index`, or until the timeout.
 

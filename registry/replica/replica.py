@@ -52,7 +52,7 @@ from .proposals import Proposals
 from .reconcile import Reconciler
 from .roster import Roster
 from .server_file import derive_cluster_id
-from .snapshotting import Snapshotter
+from .snapshotting import LogGrowth, Snapshotter
 from .state_machine import StateMachine
 from .store import ServerStore
 from .ticker import Ticker
@@ -113,12 +113,17 @@ class Replica:
             random.Random(),
             election_ticks,
         )
+        self._recovered_index = recovered.last.index
         self._snapshots = Snapshotter(
             home.wal,
             self._driver.run_exclusive,
             snapshot_disk,
-            snapshot_after_bytes,
-            sum(len(entry.data) for entry in recovered.entries),
+            LogGrowth(
+                snapshot_after_bytes,
+                size_bytes=sum(len(entry.data) for entry in recovered.entries),
+                entries=len(recovered.entries),
+                snapshot_bytes=sum(map(len, recovered.rows)),
+            ),
             self._state_to_snapshot,
             self._on_snapshot_saved,
             self.on_fatal_error,
@@ -318,23 +323,25 @@ class Replica:
     def view(self) -> State:
         return self._machine.state
 
+    def is_leader(self) -> bool:
+        return self._driver.node.role is Role.LEADER and not self._closing and not self._failure.done()
+
     def leader_contact(self) -> tuple[bool, float]:
         node = self._driver.node
         alive = not self._closing and not self._failure.done()
         leader = node.config.get(node.leader) if alive else None
-        leads = alive and node.role is Role.LEADER
-        return bool(leader and leader.address), 0.0 if leads else self._loop.time() - self._leader_seen
+        silent_s = 0.0 if self.is_leader() else self._loop.time() - self._leader_seen
+        return bool(leader and leader.address), silent_s
 
     def status(self) -> Status:
         node = self._driver.node
         alive = not self._closing and not self._failure.done()
         leader = node.config.get(node.leader) if alive else None
-        leads = alive and node.role is Role.LEADER
         return Status(
             leader=leader.address if leader else "",
             peers=tuple(member.address for member in node.config.members if member.voter),
             member_ids=tuple(member.id for member in node.config.members),
-            is_leader=leads,
+            is_leader=self.is_leader(),
             last_index=self._driver.entries.last_index(),
             applied_index=self._machine.state.index,
             durable=self._store.durable,
@@ -471,8 +478,9 @@ class Replica:
         if self._transport:
             self._transport.update(config)
 
-    def on_log_written(self, size_bytes: int) -> None:
-        self._snapshots.on_log_written(size_bytes)
+    def on_log_written(self, size_bytes: int, entries: int) -> None:
+        is_replaying = self._machine.state.index < self._recovered_index
+        self._snapshots.on_log_written(size_bytes, entries, is_replaying=is_replaying)
 
     def on_snapshot_install(self) -> None:
         self._snapshots.cancel()

@@ -6,6 +6,7 @@ and syncs the bytes.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass
 from itertools import chain
 from typing import Protocol
 
@@ -34,6 +35,22 @@ Take = Callable[[], tuple[SnapshotMeta, State] | None]
 Done = Callable[[SnapshotMeta], Collection[int]]
 
 
+@dataclass(slots=True)
+class LogGrowth:
+    """The log since the last snapshot began, which a start has to replay."""
+
+    after_bytes: int
+    size_bytes: int = 0
+    entries: int = 0
+    snapshot_bytes: int = 0  # the size of the last snapshot
+
+    @property
+    def is_snapshot_due(self) -> bool:
+        """Waiting for the snapshot's size keeps the work for snapshots in proportion to the writes."""
+        is_long = self.entries >= limits.SNAPSHOT_AFTER_ENTRIES and self.size_bytes >= self.snapshot_bytes
+        return is_long or self.size_bytes >= self.after_bytes
+
+
 class Snapshotter:
     """Makes a snapshot whenever the log has grown enough.
 
@@ -47,8 +64,7 @@ class Snapshotter:
         wal: Wal,
         alone: ExclusiveRunner,
         own: Runner,
-        after_bytes: int,
-        written_bytes: int,
+        growth: LogGrowth,
         take: Take,
         done: Done,
         fail: Callable[[BaseException], None],
@@ -56,18 +72,21 @@ class Snapshotter:
         self._wal = wal
         self._run_exclusive = alone
         self._runner = own
-        self._after_bytes = after_bytes
+        self._growth = growth
         self._get_state = take
         self._done = done
         self._fail = fail
-        self._written_bytes = written_bytes  # since the last snapshot
         self._tasks = Tasks()
         self._running: asyncio.Task[None] | None = None
 
-    def on_log_written(self, size_bytes: int) -> None:
-        self._written_bytes += size_bytes
-        if self._written_bytes >= self._after_bytes and not self._running:
-            self._written_bytes = 0
+    def on_log_written(self, size_bytes: int, entries: int, *, is_replaying: bool) -> None:
+        """A snapshot during the replay at a start would cover little of the log, so it waits."""
+        growth = self._growth
+        growth.size_bytes += size_bytes
+        growth.entries += entries
+        if growth.is_snapshot_due and not (self._running or is_replaying):
+            growth.size_bytes = 0
+            growth.entries = 0
             self._running = self._tasks.spawn(self._take_snapshot(), "snapshot")
 
     def cancel(self) -> None:
@@ -98,10 +117,13 @@ class Snapshotter:
         try:
             records = chain((write_meta(meta),), encode(state))
             clock = asyncio.get_running_loop().time
+            size_bytes = 0
             for part in batch_by_time(records, clock, limits.SNAPSHOT_SLICE_S):
+                size_bytes += sum(map(len, part))
                 await self._runner.run(lambda part=part: writer.write(part))  # type: ignore[misc]
                 await asyncio.sleep(0)
             await self._runner.run(writer.finish)
+            self._growth.snapshot_bytes = size_bytes
         except BaseException:
             self._runner.submit_detached(writer.abort)  # runs after any pending write
             raise

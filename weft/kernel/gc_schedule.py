@@ -21,8 +21,8 @@ from .aio import next_tick
 PERIOD_S = 0.1
 IDLE_PERIOD_S = 0.5
 IDLE_SHARE = 0.03  # of a core; a process that uses less looks only every IDLE_PERIOD_S
-WORK_S = 0.05
-"""CPU time between two counts of unfrozen objects. A count takes up to 1 ms; an idle process needs none."""
+WORK_S = 0.15
+"""CPU time between two counts of unfrozen objects. A count takes up to 2 ms; an idle process needs none."""
 
 GROWTH_OBJECTS = 10_000
 """At this many unfrozen objects, collect garbage and freeze the rest. That takes about 5 ms."""

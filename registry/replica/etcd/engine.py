@@ -268,6 +268,9 @@ class EtcdLog:
             present_ids=frozenset(server.id for server in view.servers),
         )
 
+    def is_leader(self) -> bool:
+        return self.status().is_leader
+
     def leader_contact(self) -> tuple[bool, float]:
         status = self.status()
         return bool(status.leader), status.last_contact_s

@@ -34,6 +34,9 @@ class Server:
     def view(self) -> State:
         return self.seen or self.world.state
 
+    def is_leader(self) -> bool:
+        return self.status().is_leader
+
     def leader_contact(self) -> tuple[bool, float]:
         status = self.status()
         return bool(status.leader), status.last_contact_s

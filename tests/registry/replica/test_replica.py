@@ -264,6 +264,35 @@ async def test_snapshots_compact_log_without_blocking_writes() -> None:
     assert read_service_names(restored) == read_service_names(log.view())
 
 
+async def test_small_writes_cause_snapshots_in_proportion_to_the_state(monkeypatch) -> None:
+    monkeypatch.setattr(limits, "SNAPSHOT_AFTER_ENTRIES", 10)
+    sim = SimDisk()
+    log = await _on(sim)
+    snapshots = set()
+    for number in range(400):
+        await log.propose(_write(f"s{number}"))
+        snapshots.add(log._driver.entries.snapshot().index)
+    await log.close()
+    assert max(snapshots) > 100, "a start would replay nearly all"
+    assert len(snapshots) < 12, "a snapshot for each ten entries would take quadratic time"
+    assert len(read_service_names(_recovered(sim)).rows) == 400
+
+
+async def test_a_log_that_is_long_at_the_start_is_covered_whole(monkeypatch) -> None:
+    sim = SimDisk()
+    log = await _on(sim)
+    for number in range(100):
+        await log.propose(_write(f"s{number}"))
+    await log.close()
+    monkeypatch.setattr(limits, "SNAPSHOT_AFTER_ENTRIES", 50)
+    monkeypatch.setattr(limits, "APPLY_SLICE_S", 0)
+    log = await _on(sim)
+    for number in range(20):
+        await log.propose(_write(f"t{number}"))
+    await log.close()
+    assert Wal(sim).recover().snapshot.index > 100
+
+
 async def test_failed_snapshot_loses_no_write(caplog: Any) -> None:
     class NoSnapshots(SimDisk):
         def rename(self, old: str, new: str) -> None:
