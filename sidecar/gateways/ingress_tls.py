@@ -69,6 +69,9 @@ def _make_context(tls: PortTls, certificate: Certificate, alpn: Sequence[str]) -
     context.minimum_version = ssl.TLSVersion.TLSv1_2 if tls.allows_1_2 else ssl.TLSVersion.TLSv1_3
     context.maximum_version = ssl.TLSVersion.TLSv1_3 if tls.allows_1_3 else ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION
+    # All our suites are strong, and the client knows which is fastest for it. Most prefer AES-128, whose
+    # handshake is cheaper than that of OpenSSL's first choice.
+    context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
     context.set_ciphers(tls.ciphers)
     context.set_alpn_protocols(alpn)
     return context

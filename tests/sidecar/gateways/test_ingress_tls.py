@@ -89,6 +89,14 @@ async def test_minimum_tls_version_is_enforced(edge):
         await talk(edge, old)
 
 
+async def test_the_client_chooses_among_the_suites(edge):
+    for suites in (("AES128-GCM-SHA256", "AES256-GCM-SHA384"), ("AES256-GCM-SHA384", "AES128-GCM-SHA256")):
+        context = trusting()
+        context.maximum_version = ssl.TLSVersion.TLSv1_2  # `ssl` cannot order the suites of TLS 1.3
+        context.set_ciphers(":".join(f"ECDHE-ECDSA-{suite}" for suite in suites))
+        assert (await talk(edge, context, then=ssl.SSLSocket.cipher))[0] == f"ECDHE-ECDSA-{suites[0]}"
+
+
 async def test_a_websocket_outlives_the_renewal_of_the_certificate(edge):
     async with edge.http.ws_connect(f"wss://127.0.0.1:{edge.port}/socket", ssl=trusting()) as web_socket:
         await edge.write(certificate("shop", "new.test"))
