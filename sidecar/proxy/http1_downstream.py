@@ -42,6 +42,7 @@ from .downstream import DRAIN_ANNOUNCED, NOT_DRAINING, Downstream
 from .exchange import Exchange, cancel_upstream, reset_caller
 from .http1_half_closed import is_peer_reading
 from .socket_options import reset_at_close
+from .tls_layer import TlsLayer
 from .unframed import FLAGS_AT, KIND_AT, OPEN_WINDOW, queue_frame, queue_head, reopen_window
 
 if TYPE_CHECKING:
@@ -355,6 +356,10 @@ class Http1Downstream(Downstream):
                 self._translate_reset(int.from_bytes(payload, "big"), parts)
                 return
             ended = ended or (end != 0 and kind != RST_STREAM)
+        tls: TlsLayer | None = None
+        if ended and self.is_last_request and isinstance(self.aio, TlsLayer):
+            tls = self.aio
+            tls.cork()
         if parts:
             self.write(b"".join(parts))
         self._open_windows()
@@ -362,6 +367,8 @@ class Http1Downstream(Downstream):
             self._on_response_end()
         if credited or ended:
             self._process_input()
+        if tls is not None:
+            tls.uncork()
 
     def write(self, data: bytes) -> None:
         assert self.transport is not None

@@ -24,7 +24,7 @@ class TlsLayer:
     Only `close` and `write_eof` send close_notify. So the peer can tell an abort from a complete stream.
     """
 
-    __slots__ = ("inner", "read_ended", "session", "socket", "unsent", "write_ended")
+    __slots__ = ("inner", "is_corked", "read_ended", "session", "socket", "unsent", "write_ended")
 
     socket: asyncio.Transport
     session: ssl.SSLObject
@@ -32,6 +32,7 @@ class TlsLayer:
     def __init__(self) -> None:
         self.unsent = b""  # records that wait for `flush`
         self.inner: asyncio.Protocol | None = None  # None during the handshake
+        self.is_corked = False
         self.read_ended = False
         self.write_ended = False
 
@@ -151,6 +152,15 @@ class TlsLayer:
             self.abort()
         finally:
             self._empty_buffers()
+        if not self.is_corked:
+            self.flush()
+
+    def cork(self) -> None:
+        """Holds writes back until `uncork`, so that a close can send them together with its close_notify."""
+        self.is_corked = True
+
+    def uncork(self) -> None:
+        self.is_corked = False
         self.flush()
 
     def flush(self) -> None:

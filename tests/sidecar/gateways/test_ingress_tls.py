@@ -6,12 +6,14 @@ import socket
 import ssl
 import time
 from contextlib import suppress
+from unittest.mock import Mock
 
 import grpc
 import pytest
 
 from tests.support.data_plane.http1 import calling, raw_app
 from tests.support.data_plane.ingress import (
+    answering,
     certificate,
     gateway,
     listener,
@@ -24,6 +26,8 @@ from tests.support.data_plane.ingress import (
 )
 from tests.support.identity.acme import DAY_S, inline, presented
 from tests.support.waiting import until
+
+OK = answering("/", DirectResponse={"StatusCode": 200})
 
 
 @pytest.fixture
@@ -95,6 +99,65 @@ async def test_the_client_chooses_among_the_suites(edge):
         context.maximum_version = ssl.TLSVersion.TLSv1_2  # `ssl` cannot order the suites of TLS 1.3
         context.set_ciphers(":".join(f"ECDHE-ECDSA-{suite}" for suite in suites))
         assert (await talk(edge, context, then=ssl.SSLSocket.cipher))[0] == f"ECDHE-ECDSA-{suites[0]}"
+
+
+class Visitor:
+    """A client of the edge's TLS port, without a socket. `writes` has what the gateway has sent, by call."""
+
+    def __init__(self, edge):
+        self.manager = edge.engines["edge"].ports[edge.port].main
+        self.incoming = ssl.MemoryBIO()
+        self.outgoing = ssl.MemoryBIO()
+        self.tls = trusting().wrap_bio(self.incoming, self.outgoing, server_hostname="shop.test")
+        self.writes = []
+        self.socket = Mock(write=self.writes.append, get_write_buffer_size=lambda: 0)
+        self.socket.is_closing = lambda: self.socket.abort.called or self.socket.close.called
+        self.socket.get_extra_info = {"peername": ("127.0.0.1", 1), "sockname": ("127.0.0.1", 2)}.get
+        self.layer = self.manager.accept()
+        self.layer.connection_made(self.socket)
+        with suppress(ssl.SSLWantReadError):
+            self.tls.do_handshake()
+        self.layer.data_received(self.outgoing.read())
+        self.incoming.write(self.writes.pop())
+        self.tls.do_handshake()
+
+    def send(self, data):
+        """The first call also ends the handshake."""
+        self.tls.write(data)
+        self.layer.data_received(self.outgoing.read())
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.layer.connection_lost(None)
+
+
+@pytest.fixture
+def has_gone(monkeypatch):
+    """Stands in for the question to the kernel whether a caller has closed."""
+    monkeypatch.setattr("sidecar.proxy.downstream.has_gone", asked := Mock(return_value=False))
+    return asked
+
+
+async def test_the_last_response_and_close_notify_leave_in_one_write(edge, has_gone):
+    await edge.write(route(OK))
+    with Visitor(edge) as visitor:
+        visitor.send(b"GET / HTTP/1.1\r\nhost: shop.test\r\nconnection: close\r\n\r\n")
+        await until(lambda: visitor.socket.close.called, "the gateway closes")
+        (written,) = visitor.writes
+        visitor.incoming.write(written)
+        assert visitor.tls.read().startswith(b"HTTP/1.1 200")
+        assert visitor.tls.read() == b""
+
+
+async def test_the_last_response_does_not_wait_for_the_rest_of_its_request(edge, has_gone):
+    await edge.write(route(OK))
+    with Visitor(edge) as visitor:
+        visitor.send(b"PUT / HTTP/1.1\r\nhost: shop.test\r\nconnection: close\r\ncontent-length: 9\r\n\r\n")
+        visitor.incoming.write(b"".join(await until(lambda: visitor.writes, "the gateway answers")))
+        assert visitor.tls.read().startswith(b"HTTP/1.1 200")
+        assert not visitor.socket.is_closing()
 
 
 async def test_a_websocket_outlives_the_renewal_of_the_certificate(edge):
