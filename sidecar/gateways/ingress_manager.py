@@ -176,7 +176,7 @@ class IngressManager(ConnectionManager):
             return AwaitedRequest(self.outbox, self, self._choose_protocol)
         return self.protocol_for(detected.value)
 
-    def protocol_for(self, alpn: str | None) -> asyncio.Protocol:
+    def protocol_for(self, alpn: str | None) -> Downstream:
         if self.port.is_tcp:
             return (CleanedTcpDownstream if self.port.cleaned else TcpDownstream)(self.outbox, self)
         return Downstream(self.outbox, self) if alpn == _H2 else Http1Downstream(self.outbox, self)

@@ -15,6 +15,7 @@ from ..config.ingress import Certificate, PortTls
 from ..proxy import small_reads
 from ..proxy.client_hello import Hello, server_name
 from ..proxy.cuts import report_cut
+from ..proxy.downstream import PRESENT_S
 from ..proxy.tls_layer import HANDSHAKE_S, INCOMING, OUTGOING, TlsLayer
 from .client_certificates import UNREADABLE, ClientCertificate, ClientPolicy, client_certificate
 from .ingress_sessions import Sessions
@@ -87,6 +88,7 @@ class TlsConnection(TlsLayer):
         self._manager = manager
         self._contexts = contexts
         self._hello: bytes | None = b""  # the buffered ClientHello; None once a certificate is picked
+        self._greeted_at = 0.0  # when the ClientHello came
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -112,7 +114,8 @@ class TlsConnection(TlsLayer):
             self._fail("no_certificate")
             return None
         self._hello = None
-        self.session = sessions.accept(INCOMING, OUTGOING, self._manager.outbox.clock())
+        self._greeted_at = self._manager.outbox.clock()
+        self.session = sessions.accept(INCOMING, OUTGOING, self._greeted_at)
         return hello
 
     def on_handshake(self) -> asyncio.Protocol | None:
@@ -120,7 +123,10 @@ class TlsConnection(TlsLayer):
             self._fail("untrusted")
             return None
         self._manager.handshakes.pop(self, None)
-        return self._manager.protocol_for(self.session.selected_alpn_protocol())
+        conn = self._manager.protocol_for(self.session.selected_alpn_protocol())
+        # The client has answered our hello, so it was still there after we sent that.
+        conn.present_until = max(conn.present_until, self._greeted_at + PRESENT_S)
+        return conn
 
     def _read_client_cert(self) -> bool:
         """Stores the client's certificate, if any, in `client`. Returns whether the connection may go on.

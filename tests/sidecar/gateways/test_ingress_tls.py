@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import grpc
 import pytest
 
+from sidecar.proxy.downstream import PRESENT_S
 from tests.support.data_plane.http1 import calling, raw_app
 from tests.support.data_plane.ingress import (
     answering,
@@ -158,6 +159,36 @@ async def test_the_last_response_does_not_wait_for_the_rest_of_its_request(edge,
         visitor.incoming.write(b"".join(await until(lambda: visitor.writes, "the gateway answers")))
         assert visitor.tls.read().startswith(b"HTTP/1.1 200")
         assert not visitor.socket.is_closing()
+
+
+@pytest.mark.parametrize(("handshake_s", "is_asked"), [(PRESENT_S / 2, False), (PRESENT_S * 2, True)])
+async def test_only_a_recent_handshake_shows_that_the_client_is_still_there(
+    edge, has_gone, monkeypatch, handshake_s, is_asked
+):
+    await edge.write(route(OK))
+    outbox = edge.engines["edge"].outbox
+    now = outbox.clock()
+    monkeypatch.setattr(outbox, "clock", lambda: now)
+    with Visitor(edge) as visitor:
+        now += handshake_s
+        visitor.send(b"GET / HTTP/1.1\r\nhost: shop.test\r\n\r\n")
+        assert has_gone.called == is_asked
+
+
+async def test_tcp_within_tls_delivers_the_words_of_a_client_that_has_gone(edge, has_gone, monkeypatch):
+    got = []
+
+    async def listen(reader, writer):
+        got.append(await reader.readexactly(10))
+
+    async with raw_app(listen) as app:
+        await edge.serve("db", app.port)
+        await edge.write(gateway(listener(edge.port, "shop", Protocol="tcp")), tcp_route("db"))
+        has_gone.side_effect = lambda transport: transport is visitor.layer
+        monkeypatch.setattr("sidecar.gateways.ingress_tls.PRESENT_S", -1.0)  # any handshake is too long ago
+        with Visitor(edge) as visitor:
+            visitor.send(b"last words")
+            assert await until(lambda: got, "the application reads") == [b"last words"]
 
 
 async def test_a_websocket_outlives_the_renewal_of_the_certificate(edge):
