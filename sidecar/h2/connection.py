@@ -295,6 +295,7 @@ class Connection:
             self.unparsed = data[at:]
         if size > TURN_BYTES and not self.is_yielding:
             outbox = self.outbox
+            outbox.open_batch()  # even without output, or the time since the last batch would count
             if outbox.clock() - outbox.batch_started > self.turn_s:
                 self.wait_for_turn(parsed)
 

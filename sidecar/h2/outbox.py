@@ -52,7 +52,7 @@ class Outbox:
         self.clock = clock
         self.call_soon = soon
         self.flush_scheduled = False
-        self.batch_started: float = clock()  # when the oldest unflushed frame was read
+        self.batch_started: float = clock()  # when the first read of the latest batch began
         self.now: float = clock()  # the clock's value, cached at each wake-up
         self.dirty: list[Connection] = []
         self.buffered = 0  # bytes parked on streams or kept for a retry
@@ -89,7 +89,12 @@ class Outbox:
         Compared with a write after each read, this saves 4 µs per request and sidecar pair (10 callers of 10
         streams). It adds no latency, because the loop runs callbacks before it polls again.
         """
-        if not self.flush_scheduled and self.dirty:
+        if self.dirty:
+            self.open_batch()
+
+    def open_batch(self) -> None:
+        """Begins a batch, unless one is open. It ends with this iteration's reads."""
+        if not self.flush_scheduled:
             self.flush_scheduled = True
             self.batch_started = self.now
             self.call_soon(self._write)

@@ -102,6 +102,19 @@ async def test_flood_of_small_frames_is_parsed_in_batches(plain: Plain) -> None:
     assert not conn.is_yielding and conn.window == before + 2010
 
 
+def test_idle_time_before_a_large_read_is_no_part_of_its_turn() -> None:
+    now = 0.0
+    later = []
+    full = frame(0xAA, 0, 0, bytes(16_000)) * (TURN_BYTES // 16_000 + 1)
+    conn = Connected(Outbox(lambda: now, later.append), Decoder(requests=True), Encoder())
+    conn.preface_received = True
+    for _ in range(2):
+        now += 2 * conn.turn_s
+        conn.data_received(full)
+        assert not conn.is_yielding
+        later.pop()()
+
+
 def test_parser_yields_to_event_loop_after_full_buffer_read_or_slow_frames() -> None:
     """After a read that fills its buffer libuv reads again, 32 times, before anybody else has a turn."""
     now = 0.0
