@@ -15,6 +15,7 @@ from ..config.ingress import Certificate, PortTls
 from ..proxy import small_reads
 from ..proxy.client_hello import Hello, server_name
 from ..proxy.cuts import report_cut
+from ..proxy.downstream import PRESENT_S
 from ..proxy.tls_layer import HANDSHAKE_S, INCOMING, OUTGOING, TlsLayer
 from .client_certificates import UNREADABLE, ClientCertificate, ClientPolicy, client_certificate
 from .ingress_sessions import Sessions
@@ -69,6 +70,9 @@ def _make_context(tls: PortTls, certificate: Certificate, alpn: Sequence[str]) -
     context.minimum_version = ssl.TLSVersion.TLSv1_2 if tls.allows_1_2 else ssl.TLSVersion.TLSv1_3
     context.maximum_version = ssl.TLSVersion.TLSv1_3 if tls.allows_1_3 else ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION
+    # All our suites are strong, and the client knows which is fastest for it. Most prefer AES-128, whose
+    # handshake is cheaper than that of OpenSSL's first choice.
+    context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
     context.set_ciphers(tls.ciphers)
     context.set_alpn_protocols(alpn)
     return context
@@ -84,6 +88,7 @@ class TlsConnection(TlsLayer):
         self._manager = manager
         self._contexts = contexts
         self._hello: bytes | None = b""  # the buffered ClientHello; None once a certificate is picked
+        self._greeted_at = 0.0  # when the ClientHello came
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -109,7 +114,8 @@ class TlsConnection(TlsLayer):
             self._fail("no_certificate")
             return None
         self._hello = None
-        self.session = sessions.accept(INCOMING, OUTGOING, self._manager.outbox.clock())
+        self._greeted_at = self._manager.outbox.clock()
+        self.session = sessions.accept(INCOMING, OUTGOING, self._greeted_at)
         return hello
 
     def on_handshake(self) -> asyncio.Protocol | None:
@@ -117,7 +123,10 @@ class TlsConnection(TlsLayer):
             self._fail("untrusted")
             return None
         self._manager.handshakes.pop(self, None)
-        return self._manager.protocol_for(self.session.selected_alpn_protocol())
+        conn = self._manager.protocol_for(self.session.selected_alpn_protocol())
+        # The client has answered our hello, so it was still there after we sent that.
+        conn.present_until = max(conn.present_until, self._greeted_at + PRESENT_S)
+        return conn
 
     def _read_client_cert(self) -> bool:
         """Stores the client's certificate, if any, in `client`. Returns whether the connection may go on.
