@@ -173,7 +173,7 @@ class Api:
     def _without_default_token(self, request: web.BaseRequest) -> web.BaseRequest:
         """Makes another machine's HTTPS request anonymous if it has no token. The default token is meant for
         this machine's programs."""
-        if not (request.secure and self._parts.tokens.get("default")):
+        if not (self._parts.tokens.get("default") and request.secure):
             return request
         if origin.is_local_request(request.remote or "", request.headers):
             return request

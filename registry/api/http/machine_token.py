@@ -27,9 +27,15 @@ async def with_machine_token(machine: MachineAccess, request: web.BaseRequest) -
         secret = extract_token(url.query.get("token", ""), request.headers)
     except TokenUnknown:  # the request gets this error when it is served
         return request
+    if not secret:
+        return request
     token = machine.resolve_local_secret(secret)
-    is_own = url.path.startswith(_OWN_PATHS) or (url.path == _SERVICES and "kept" in url.query)
-    keeps_instances = bool(secret) and (is_own or url.path.startswith(_LOOKUPS))
+    path = url.path
+    if path.startswith(_LOOKUPS):  # the most frequent reads, so a valid token passes at the first question
+        is_own = False
+        keeps_instances = await machine.has_ended(token, may_wait=False)
+    else:
+        is_own = keeps_instances = path.startswith(_OWN_PATHS) or (path == _SERVICES and "kept" in url.query)
     if token == secret and not keeps_instances:
         return request
     is_local = origin.is_local_request(request.remote or "", request.headers)
