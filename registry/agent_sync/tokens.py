@@ -26,6 +26,7 @@ FILE_BYTES_MAX = 16 * 1024 * 1024  # 5 times the size of 10,000 services with 25
 _CREDENTIAL = "credential\0"  # the digest of its credential
 _ELSEWHERE = "elsewhere\0"  # it was registered from another machine, or has been revoked
 _RECORDED = "recorded\0"  # the servers have recorded its token
+_NOTES = (_CREDENTIAL, _ELSEWHERE, _RECORDED)
 _YES = "yes"
 
 
@@ -94,8 +95,8 @@ class TokenStore(AgentTokens):
         self._set_service_tokens({_RECORDED + key: _YES if is_recorded else "" for key in service_ids})
 
     async def prune(self) -> None:
-        if self._services and not self._services.keys() <= set(self._needed_keys()):
-            self._save()
+        if self._drop_unneeded():
+            self._write()
 
     async def save_file_tokens(self, defined: Sequence[FileService]) -> None:
         """Saves the token of each service from a config file. A service without a token gets the
@@ -115,8 +116,16 @@ class TokenStore(AgentTokens):
     def credential_digest(self, service_id: str) -> str:
         return self._services.get(_CREDENTIAL + service_id, "")
 
-    def _needed_keys(self) -> Collection[str]:
-        return {prefix + key for key in self._alive() for prefix in ("", _CREDENTIAL, _ELSEWHERE, _RECORDED)}
+    def _drop_unneeded(self) -> bool:
+        """Drops what is empty, or about a service or check that is gone. Returns whether there was any."""
+        before = self._services
+        alive = self._alive() if before else ()
+        self._services = {
+            key: secret
+            for key, secret in before.items()
+            if secret and (key.partition("\0")[2] if key.startswith(_NOTES) else key) in alive
+        }
+        return len(self._services) < len(before)
 
     def _set_service_tokens(self, secrets: Mapping[str, str]) -> None:
         new = {key: secret for key, secret in secrets.items() if self._services.get(key, "") != secret}
@@ -158,8 +167,10 @@ class TokenStore(AgentTokens):
         return list(dict.fromkeys((self.agent_token, self._joined() or self.agent_token)))
 
     def _save(self) -> None:
-        alive = self._needed_keys()
-        self._services = {key: secret for key, secret in self._services.items() if secret and key in alive}
+        self._drop_unneeded()
+        self._write()
+
+    def _write(self) -> None:
         document = orjson.dumps({"agent": self._secrets, "services": self._services})
         saver_of(self._file.parent).save(self._file, document)
 

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from registry.agent_sync.tokens import FILE, TokenStore
+from registry.identity.agent_tokens import key_for_check
 from registry.local_services.service_definition import NodeRef
 from tests.support.control_plane.definitions import read_definitions
 from tests.support.faults.sick_disk import sick_disk
@@ -36,3 +37,24 @@ async def test_definition_file_tokens_are_saved_once(tmp_path: Path) -> None:
     again = TokenStore(tmp_path, {}, lambda: IDS)
     assert [again.token_for_service(it) for it in IDS] == ["of-files", *(f"of-{it}" for it in IDS[1:])]
     assert stat.S_IMODE((tmp_path / FILE).stat().st_mode) == 0o600
+
+
+async def test_prune_drops_all_that_is_saved_about_what_is_gone(tmp_path: Path) -> None:
+    alive = {"web", "db", key_for_check("web"), key_for_check("db")}
+    kept = TokenStore(tmp_path, {}, lambda: alive)
+    for key in sorted(alive):
+        await kept.save_service_token(key, "secret", is_local=False)
+    for key in ("web", "db"):
+        await kept.save_credential_digest(key, "digest")
+        kept.mark_recorded([key])
+    await saver_of(tmp_path).flush()
+    before = json.loads((tmp_path / FILE).read_text())["services"]
+    with sick_disk("full"):
+        await kept.prune()
+        assert not await saver_of(tmp_path).flush(), "nothing is gone"
+    alive -= {"web", key_for_check("db")}
+    await kept.prune()
+    await saver_of(tmp_path).flush()
+    after = json.loads((tmp_path / FILE).read_text())["services"]
+    assert (len(before), len(after)) == (12, 6)
+    assert after.keys() == {key for key in before if key.endswith("db") != ("check" in key)}
