@@ -266,6 +266,7 @@ class ApiClient:
         self, method: str, target: str, body: bytes | IO[bytes] | None, timeout_s: float = 0.0
     ) -> Iterator[http.client.HTTPResponse]:
         connection = self._new_connection(timeout_s or self._timeout_s)
+        is_sent = False
         try:
             if method == "PUT" and self._awaits_start:
                 self._await_start(connection)
@@ -274,6 +275,7 @@ class ApiClient:
                 self.local_secret.look(self)
             headers = {"User-Agent": USER_AGENT} | ({"X-Consul-Token": self.token} if self.token else {})
             connection.request(method, target, body=body, headers=headers)
+            is_sent = True
             if isinstance(connection.sock, ssl.SSLSocket):
                 self.certificate_expiry = str((connection.sock.getpeercert() or {}).get("notAfter", ""))
             yield connection.getresponse()
@@ -286,6 +288,13 @@ class ApiClient:
             mend = "see its --http-socket-mode and --http-socket-owner" if self._path else "see the firewall"
             raise Unavailable(f"this user may not connect to {self._address}: {mend}") from error
         except (OSError, http.client.HTTPException) as error:
+            if is_sent and isinstance(error, TimeoutError):
+                is_write = method in ("PUT", "DELETE")
+                raise Unavailable(
+                    f"the registry at {self._address} got the request, but is too slow or hangs (no answer "
+                    f"in {connection.timeout:g} s): "
+                    + ("the change may still take effect, so check before you retry" if is_write else "retry")
+                ) from error
             mend = "start one with `weft dev` or `weft server`, or name it with --http-addr"
             if self.cluster:
                 mend = f"check that {self.cluster} runs, and its address in `weft cluster list`"

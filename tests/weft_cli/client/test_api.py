@@ -1,6 +1,7 @@
-"""A write waits for a registry of this machine that is starting, and for nothing else."""
+"""A write waits for a registry of this machine that is starting. A slow registry is not an absent one."""
 
 import itertools
+import socket
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -95,6 +96,20 @@ def test_write_fails_immediately_unless_local_registry_refuses_connection(
         raise error
 
     monkeypatch.setattr(HttpConnection, "connect", connect)
-    with pytest.raises(Unavailable):
+    with pytest.raises(Unavailable, match="no registry answers"):
         ApiClient(f"{host}:{late.port}").call("PUT", "/v1/x")
     assert late.naps == 0
+
+
+@pytest.mark.parametrize(
+    ("method", "advice"),
+    [("POST", "retry"), ("PUT", "the change may still take effect, so check before you retry")],
+)
+def test_registry_that_does_not_answer_a_request_in_time_is_called_slow(method: str, advice: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        address = f"127.0.0.1:{silent.getsockname()[1]}"
+        with pytest.raises(Unavailable) as raised:
+            ApiClient(address, timeout_s=0.25).call(method, "/v1/x")
+    slow = f"the registry at {address} got the request, but is too slow or hangs (no answer in 0.25 s)"
+    assert str(raised.value) == f"{slow}: {advice}"
+    assert isinstance(raised.value.__cause__, TimeoutError)  # by which doctor knows a frozen agent
