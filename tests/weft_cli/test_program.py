@@ -59,6 +59,14 @@ def test_supervisors_and_sidecars_do_not_load_the_types_of_answers() -> None:
     assert not [it for it in loaded if it.startswith("weft.answers.")]
 
 
+@pytest.mark.parametrize(
+    ("module", "is_loaded"), [(program.module_of("catalog"), False), ("weft.kernel.saver", True)]
+)
+def test_daemons_load_tempfile_at_their_start_but_commands_do_not(module: str, is_loaded: bool) -> None:
+    code = f"import sys, {module}; print('tempfile' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == str(is_loaded)
+
+
 @pytest.mark.parametrize("name", program.COMMANDS)
 def test_every_listed_command_exists_and_has_help(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     command = importlib.import_module(program.module_of(name)).command

@@ -4,7 +4,6 @@ import os
 import re
 import stat
 import struct
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
@@ -153,6 +152,8 @@ def atomic_write(path: Path, *, syncs_directory: bool = True) -> Iterator[Binary
     After a crash, `path` holds the whole old or the whole new content. Raises EnvironmentProblem.
     """
     try:
+        import tempfile  # imported late, because most commands write no file, and it slows their start
+
         handle, scratch = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)  # 0600 from the start
         try:
             with os.fdopen(handle, "w+b") as file:

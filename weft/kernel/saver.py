@@ -5,6 +5,7 @@ newest content waits, which bounds the memory.
 """
 
 import asyncio
+import tempfile  # noqa: F401 - for `atomic_write`, so that a daemon has it before it forks or its disk fails
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
