@@ -41,6 +41,7 @@ class LocalLog:
         self.changed_index = self._state.floor  # of the last command that must reach the servers
         self._watchers = Watchers()
         self._closing = False
+        self.on_rewrite: Callable[[], None] = lambda: None  # called when a registration changes or goes
 
     @classmethod
     def open(cls, store: Store, node: Node, stamp: Callable[[], Stamp]) -> LocalLog:
@@ -120,6 +121,8 @@ class LocalLog:
         for key in sorted(changed | (new_tags.keys() ^ self._new_tags.keys())):
             self._store.save(key, self._registration(now, key, has_new_tags=key in new_tags))
         self._publish(now, new_tags)
+        if any(self._registration(before, key) for key in changed):
+            self.on_rewrite()
         is_news = any(index > before.index for index in new_tags.values())
         self._watchers.notify((*touched, watch_node(self._node.name)) if is_news else touched)
 

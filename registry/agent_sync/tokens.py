@@ -34,7 +34,7 @@ class TokenStore(AgentTokens):
     """The agent's ACL tokens, saved on disk. Tokens from the command line override saved ones. `alive`
     returns the registered services' ids. `joined` returns the token that the agent got on joining, or ""."""
 
-    __slots__ = ("_alive", "_file", "_joined", "_services", "on_new_token")
+    __slots__ = ("_alive", "_file", "_is_pruned", "_joined", "_services", "on_new_token")
 
     def __init__(
         self,
@@ -54,6 +54,7 @@ class TokenStore(AgentTokens):
         kinds, self._services = _read(self._file)
         super().__init__({**kinds, **configured})
         self._alive = alive
+        self._is_pruned = False
         self._joined = joined
         self.on_new_token: Callable[[], None] = lambda: None  # called when a service's token changes
 
@@ -94,8 +95,12 @@ class TokenStore(AgentTokens):
         """Notes whether the servers know which tokens have registered these services."""
         self._set_service_tokens({_RECORDED + key: _YES if is_recorded else "" for key in service_ids})
 
+    def expect_removals(self) -> None:
+        """Notes that a service or a check may be gone. Until then, `prune` spares itself the search."""
+        self._is_pruned = False
+
     async def prune(self) -> None:
-        if self._drop_unneeded():
+        if not self._is_pruned and self._drop_unneeded():
             self._write()
 
     async def save_file_tokens(self, defined: Sequence[FileService]) -> None:
@@ -125,6 +130,7 @@ class TokenStore(AgentTokens):
             for key, secret in before.items()
             if secret and (key.partition("\0")[2] if key.startswith(_NOTES) else key) in alive
         }
+        self._is_pruned = True
         return len(self._services) < len(before)
 
     def _set_service_tokens(self, secrets: Mapping[str, str]) -> None:

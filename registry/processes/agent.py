@@ -207,6 +207,7 @@ class AgentProcess:
         tokens = self._tokens = TokenStore(
             home.path, settings.tokens, lambda: _needed_token_keys(agent), self._membership_token
         )
+        log.on_rewrite = tokens.expect_removals
         now = self._clock.monotonic
         server_list = ServerList(settings.servers, self._random, now())
         if self._has_remote_servers:

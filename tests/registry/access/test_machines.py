@@ -270,6 +270,17 @@ async def test_ended_token_keeps_its_instance_and_nothing_else(site):
     assert not len(site.state[REGISTRANTS])
 
 
+@at_agent
+async def test_agent_forgets_the_token_of_an_instance_that_is_deregistered(site):
+    secret = (await site.person())["SecretID"]
+    await site.deploy(secret)
+    await site.sync()
+    tokens = site.machine.client.registry._tokens
+    assert tokens.token_for_service("web") == secret
+    await site.machine.told("PUT", "/v1/agent/service/deregister/web", token=secret)
+    assert tokens.token_for_service("web") != secret
+
+
 @pytest.mark.parametrize("has_ended", [False, True])
 async def test_deletion_revokes_also_after_the_token_has_ended(site, has_ended):
     token = await site.person()

@@ -50,9 +50,13 @@ async def test_prune_drops_all_that_is_saved_about_what_is_gone(tmp_path: Path) 
     await saver_of(tmp_path).flush()
     before = json.loads((tmp_path / FILE).read_text())["services"]
     with sick_disk("full"):
+        kept.expect_removals()
         await kept.prune()
         assert not await saver_of(tmp_path).flush(), "nothing is gone"
     alive -= {"web", key_for_check("db")}
+    await kept.prune()
+    assert kept.credential_digest("web"), "a series of new registrations does not search each time"
+    kept.expect_removals()
     await kept.prune()
     await saver_of(tmp_path).flush()
     after = json.loads((tmp_path / FILE).read_text())["services"]
