@@ -164,9 +164,9 @@ def _check_denied_port(state: State, service: str, part: object, path: str, text
 
 
 def _check_proxy_kind(state: State, entry: Entry) -> Remarks:
-    rows = list(state[SERVICES_BY_NAME].prefix((entry.name,)))
     if state[SERVICES_BY_CONNECT].has_prefix((entry.name,)):
         return
+    rows = list(state[SERVICES_BY_NAME].prefix((entry.name,)))
     kinds = {row.kind for row in rows}
     roles = (
         gateway_role

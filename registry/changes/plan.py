@@ -66,6 +66,16 @@ class Plan:
         """The new versions of the entries whose content the plan changes, without the deletions."""
         return [entry for edit in self.edits if (entry := self.writes[edit.key].entry)]
 
+    def old_entry(self, key: EntryKey) -> Entry | None:
+        """The entry before the plan. It is kept, because intentions are assembled from their rows."""
+        if key not in self._old_entries:
+            self._old_entries[key] = stored_entry(self.before, key)
+        return self._old_entries[key]
+
+    @cached_property
+    def _old_entries(self) -> dict[EntryKey, Entry | None]:
+        return {}
+
     def command(self) -> ApplyEntries:
         changed = {revision.key for revision in self.revisions}
         writes = (

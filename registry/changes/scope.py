@@ -33,6 +33,7 @@ from ..measurements.reporter import EGRESS
 from ..mesh.compile import ProxyCompiler, Settings, proxy_watch_keys
 from ..mesh.endpoints import application_of
 from ..mesh.exports import export_watch_keys, exported_names, exported_targets, is_exported
+from ..mesh.memo import Memo
 from .plan import Plan, stored_entry
 from .roles import ROLES
 
@@ -177,7 +178,8 @@ def compute_scope(plan: Plan, default_allow: bool) -> Steps[Scope]:
     seen = set[object]()
     is_crossing = False
     declared = yield from _declared_calls(plan)
-    old, new = (ProxyCompiler(Settings(default_allow)) for _ in range(2))
+    endpoints_memo = Memo()
+    old, new = (ProxyCompiler(Settings(default_allow), endpoints_memo) for _ in range(2))
     rows = []
     for row in plan.before[SERVICES].values():
         yield
@@ -214,9 +216,7 @@ def _declared_calls(plan: Plan) -> Steps[defaultdict[tuple[str, Proxies], Calls]
     calls = defaultdict[tuple[str, Proxies], Calls](lambda: Calls.NONE)
     for edit in plan.edits:
         service = edit.name if KINDS[edit.kind].IS_OF_SERVICE else WILDCARD
-        for setting in changed_settings(
-            stored_entry(plan.before, edit.key), stored_entry(plan.after, edit.key)
-        ):
+        for setting in changed_settings(plan.old_entry(edit.key), stored_entry(plan.after, edit.key)):
             for role in setting.affects.proxies:
                 calls[service, role] |= setting.affects.calls
         yield

@@ -34,7 +34,7 @@ from ..xds.names import SERVER_LISTENER_PREFIX
 from ..xds.planes import Plane
 from .effects import changed_effects
 from .ignored import ignored_settings
-from .plan import Plan, stored_entry
+from .plan import Plan
 from .scope import Scope
 
 
@@ -73,7 +73,7 @@ def live_warnings(plan: Plan, minute: Traffic, may_read: Callable[[str], bool]) 
         findings = list(_check_catalog(plan, revision))
         is_of_service = revision.kind.startswith("service-")
         if entry and is_of_service and may_read(revision.name) and (flows := calls_to.get(revision.name)):
-            old = stored_entry(plan.before, revision.key)
+            old = plan.old_entry(revision.key)
             known = {text for _, text in _check_traffic(plan.before, old, flows, span_s)} if old else set()
             current = _check_traffic(plan.after, entry, flows, span_s)
             findings += (new for new in current if new[1] not in known)

@@ -82,10 +82,11 @@ class Settings:
 class ProxyCompiler:
     """Compiles for many proxies. Its caches only save time: equal arguments give equal results."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, endpoints_memo: Memo | None = None) -> None:
+        """Compilers of states that differ only in config entries can share an `endpoints_memo`."""
         self.default_allow = settings.default_allow
         self._memo = Memo()
-        self.outbound = OutboundCompiler(self._memo)
+        self.outbound = OutboundCompiler(self._memo, endpoints_memo)
         self._gateways = GatewayPlanner()
         self._inference = UpstreamInference(self._memo, settings.default_allow)
 

@@ -115,8 +115,9 @@ class Outbound(NamedTuple):
 
 
 class OutboundCompiler:
-    def __init__(self, memo: Memo) -> None:
+    def __init__(self, memo: Memo, endpoints_memo: Memo | None = None) -> None:
         self._memo = memo
+        self._endpoints_memo = endpoints_memo or memo
 
     def resources(self, caller: Caller) -> Outbound:
         """Compiles the upstream, target and endpoints resources of a proxy.
@@ -144,13 +145,14 @@ class OutboundCompiler:
         The size counts towards the proxy's size budget, and is measured before filtering by port.
         """
         target_id, service, subset, port, has_stand_ins = selection
-        whole = self._memo.resource(
+        memo = self._endpoints_memo
+        whole = memo.resource(
             f"endpoints/{target_id}",
             subset,
             _cache_inputs(state, service),
             lambda: pb.Resource(endpoints=endpoints(state, service, subset)),
         )
-        size_bytes = self._memo.size(whole)
+        size_bytes = memo.size(whole)
         if has_stand_ins is None:
             return self._filter_by_port(whole, port), size_bytes
 
@@ -165,7 +167,7 @@ class OutboundCompiler:
             )
 
         of = ("rows", subset, has_stand_ins)
-        return self._memo.resource(with_port(whole.name, port), of, (whole,), make), size_bytes
+        return memo.resource(with_port(whole.name, port), of, (whole,), make), size_bytes
 
     def _iter_resources(
         self, caller: Caller, upstreams: UpstreamSettings, fitted: Fitted, result: Outbound
@@ -204,7 +206,6 @@ class OutboundCompiler:
                 instances = versioned_resource(f"endpoints/{key}", pb.Resource(endpoints=outside[1]))
             else:
                 yield resource
-                instances = self._local_endpoints(caller.state, caller.cluster, target)
                 if target.leg.datacenter == caller.cluster.datacenter:
                     selection = Selection(key, target.leg.service, subset_of(target), port)
                     if ROWS in caller.features:
@@ -214,6 +215,7 @@ class OutboundCompiler:
                     result.endpoints[selected.name] = selection, size_bytes, users[key, port]
                     yield selected
                     continue
+                instances = self._no_endpoints(target.leg.id)
             yield self._filter_by_port(instances, port)
         for (_, port), (remote, linked, name) in in_peers.items():
             leg = remote.target.leg

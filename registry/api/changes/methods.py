@@ -79,7 +79,7 @@ def render_matches(call: Call, plan: Plan) -> Steps[tuple[list[answers.RuleCalls
     unchecked = set[str]()
     for entry in plan.edited_entries:
         key = entry.kind, entry.name
-        old = stored_entry(plan.before, key)
+        old = plan.old_entry(key)
         matches = yield from match_calls(evidence, old, entry)
         total += len(matches)
         for match in matches[: RULES_SHOWN - len(rows)]:

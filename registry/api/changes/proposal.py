@@ -21,7 +21,7 @@ from ...catalog.cross_table.entry_sets import Refusal, Write, collect_refusal
 from ...catalog.state import State
 from ...catalog.tables.changes import OWNERSHIPS
 from ...changes.flaws import refuse_new_flaws
-from ...changes.plan import Plan, Problem, build_plan, locate_errors, read_entries, stored_entry
+from ...changes.plan import Plan, Problem, build_plan, locate_errors, read_entries
 from ...config_entries.entry import Entry
 from ...config_entries.ingress_gateways import InlineCertificate
 from ...config_entries.kinds import KINDS
@@ -151,9 +151,7 @@ def _refuse_flaws(call: Call, plan: Plan) -> Steps[list[Refusal]]:
     for entry in plan.edited_entries:
         key = entry.kind, entry.name
         with collect_refusal(refusals, key):
-            yield from refuse_new_flaws(
-                plan.before, plan.after, stored_entry(plan.before, key), entry, may_read
-            )
+            yield from refuse_new_flaws(plan.before, plan.after, plan.old_entry(key), entry, may_read)
     return refusals
 
 

@@ -1,10 +1,13 @@
 """Which proxies a plan touches."""
 
+from unittest.mock import Mock
+
 import orjson
 
 from registry.catalog.steps import run_steps
 from registry.changes.plan import build_plan, read_entries
 from registry.changes.scope import compute_scope
+from registry.mesh import outbound
 from registry.mesh.compile import ProxyCompiler
 from tests.support.control_plane.changes import entry
 from tests.support.control_plane.registry import service
@@ -31,3 +34,23 @@ async def test_plan_that_changes_only_owners_compiles_no_proxy(shop, monkeypatch
     scope = run_steps(compute_scope(plan, True))
     assert "stock" in scope.proxied
     assert not scope.reconfigured
+
+
+async def test_plan_builds_endpoints_once_unless_their_subset_changes(shop, monkeypatch):
+    def resolver(version):
+        subsets = {"live": {"Filter": f"Service.Meta.version == {version}"}}
+        return entry("resolver", "stock", DefaultSubset="live", Subsets=subsets)
+
+    def stock_filters(wanted):
+        built.reset_mock()
+        writes, _ = run_steps(read_entries(shop.state, [orjson.dumps(wanted)]))
+        scope = run_steps(compute_scope(run_steps(build_plan(shop.state, writes)), True))
+        assert ("cart", "stock") in scope.edges
+        return [call.args[2].filter[-2:] for call in built.call_args_list if call.args[1] == "stock"]
+
+    for definition in service("cart", "stock"), service("stock", ID="stock-3", Meta={"version": "v2"}):
+        await shop.told("PUT", "/v1/agent/service/register", definition)
+    await shop.apply(resolver("v1"))
+    monkeypatch.setattr(outbound, "endpoints", built := Mock(wraps=outbound.endpoints))
+    assert stock_filters(entry("defaults", "stock", Protocol="http2")) == ["v1"]
+    assert stock_filters(resolver("v2")) == ["v1", "v2"]
