@@ -33,7 +33,7 @@ def test_registry_that_listens_but_never_answers_is_a_problem(
     with socket.create_server(("127.0.0.1", 0)) as silent:
         monkeypatch.setattr(api, "ADDRESS_DEFAULT", f"127.0.0.1:{silent.getsockname()[1]}")
         assert program.run(["doctor"]) == 1
-    assert "problem  no registry answers" in capsys.readouterr().out
+    assert "got the request, but is too slow or hangs" in capsys.readouterr().out
 
 
 def test_json_format_lists_findings(capsys: pytest.CaptureFixture[str]) -> None:
