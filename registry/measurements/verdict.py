@@ -171,6 +171,8 @@ def dead_ends(flow: Flow, is_known: Callable[[str], bool]) -> Sequence[str]:
 
 
 def failure_level(figures: Figures) -> Health | None:
+    if not (figures.bad or figures.stalled or figures.slow):  # nearly all flows, several times in each step
+        return None
     calls = figures.calls
     failed = calls.share(FAILED).value
     if calls.hung or failed >= FAILING:
