@@ -2,7 +2,8 @@ VENV   := .venv
 PY     := $(VENV)/bin/python
 STAMP  := $(VENV)/.installed
 BENCH  := $(VENV)/.installed-bench
-PYTHON ?= python3
+PYTHON ?= $(shell command -v python$$(cat .python-version) || echo python3)
+IS_NEW := -c 'import sys; sys.exit(sys.version_info < (3, 14))'
 ARGS   ?=
 SEEDS  ?= 200
 BY_FILE := -n 3 --dist loadfile --no-loadscope-reorder
@@ -20,10 +21,11 @@ help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
 
 $(STAMP): pyproject.toml constraints.txt
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || \
+	@$(PYTHON) $(IS_NEW) || \
 	  { echo "$(PYTHON) is too old: Weft needs Python 3.14 (make PYTHON=python3.14 ...)"; exit 1; }
 	@test -x $(PY) || $(PYTHON) -m venv $(VENV) || \
 	  { rm -rf $(VENV); echo "$(PYTHON) lacks its module venv"; exit 1; }
+	@$(PY) $(IS_NEW) || { echo "$(VENV) has an older Python: remove it, and run make again"; exit 1; }
 	@echo "installing into $(VENV) (first time: two to three minutes)"
 	@$(INSTALL) '.[dev]'
 	@touch $@
