@@ -117,7 +117,7 @@ class TrafficView:
             gap.until_s - gap.since_s for gap in find_gaps(self._aggregator, traffic.since_s, traffic.until_s)
         )
         measured_s = traffic.until_s - max(traffic.since_s, self._aggregator.collecting_since_s)
-        return Health.IDLE if self.is_known and 2 * missed_s <= measured_s else Health.UNKNOWN
+        return Health.IDLE if self.is_known and 2 * missed_s < measured_s else Health.UNKNOWN
 
     def filter_readable(self, names: Iterable[str]) -> list[str]:
         return self.call.read_filter.filter(sorted({*names} - HIDDEN), lambda _, name: self.may_read(name))
@@ -168,7 +168,7 @@ class TrafficView:
     def coverage(self) -> answers.Window:
         steps = self._aggregator.store.history.steps
         call = self.call
-        gaps = self._aggregator.gaps(self.traffic.since_s, self.traffic.until_s)
+        gaps = find_gaps(self._aggregator, self.traffic.since_s, self.traffic.until_s)
         is_summed = self.is_known and self.traffic.reports is None and self.traffic.span_s > STEP_S
         notes = self._span_note(), QUANTILES_NOTE if is_summed else "", "" if self.is_live else PRESENT_NOTE
         return {
@@ -228,7 +228,7 @@ def render_coverage(call: Call, traffic: Traffic, *own_notes: str) -> Coverage:
     notes = [note for note in own_notes if note]
     if not aggregator.leads:
         notes.append("This server is not the leader, so it sees only its own sidecars' calls.")
-    if gaps := aggregator.gaps(traffic.since_s, traffic.until_s):
+    if gaps := find_gaps(aggregator, traffic.since_s, traffic.until_s):
         times = f"{to_rfc3339(call, gaps[0].since_s)} and {to_rfc3339(call, gaps[-1].until_s)}"
         notes.append(
             f"Calls between {times} may be missing, because a server stood still, or was starting, full or "

@@ -45,6 +45,18 @@ async def test_reports_that_waited_through_a_stall_count_when_they_were_made(mes
     assert await steps(mesh) == [(100, number in incomplete) for number in range(7)]
 
 
+async def test_live_figures_are_incomplete_while_sidecars_return_after_a_start(mesh):
+    web = await mesh.sidecar("web")
+    mesh.now = mesh.aggregator.collecting_since_s
+    assert pick(await mesh.get("graph?window=5s"), "Measured") == (False,)
+    await mesh.runs(8, (web, STEADY))
+    found = await mesh.get("graph")
+    assert found["Incomplete"]
+    assert "may be missing" in found["Notes"][-1]
+    await mesh.runs(63, (web, STEADY))
+    assert pick(await mesh.get("graph"), "Incomplete", "Notes") == (False, [])
+
+
 async def test_late_reports_count_at_their_arrival_for_whatever_judges(mesh):
     web = await mesh.sidecar("web")
     await mesh.runs(19, (web, STEADY))

@@ -90,7 +90,8 @@ async def test_large_graph_is_collapsed_and_searchable(mesh):
         assert [(it["Name"], it["Match"]) for it in boxes] == [("web", False), ("s199", True)]
     assert (await mesh.get("picture?search=nobody"))["Empty"] == "no-match"
     lines = render_screen(await mesh.get("graph"), "requests", False, 10, Page()).plain.splitlines()
-    assert (len(lines), lines[3].split()[1], lines[-1]) == (10, "s150", "194 more; --once prints all")
+    assert "or was starting" in lines[2]
+    assert (len(lines), lines[4].split()[1], lines[-1]) == (10, "s150", "195 more; --once prints all")
 
 
 async def test_graph_response_is_cached_per_permission_set(monkeypatch):
