@@ -156,6 +156,7 @@ class Aggregator:
         self.store = TrafficStore(self._started_s, self._past_rules.with_causes)
         self._reconnected_s = self.complete_since_s
         self._gaps = Gaps()
+        self._resumed_s = -math.inf
         self._was_crowded = False
         self._dates = ReportDates()
         self._told_s = self._started_s  # the leader has this follower's reports up to here
@@ -186,7 +187,14 @@ class Aggregator:
         if (stalled_s := self._seen_lag_s - seen_s) >= LATE_S:
             self._dates.on_stall(now - stalled_s, now)
             if stalled_s >= LOSS_S or not self.leads:  # a follower forwards its late reports without dates
-                self._gaps.add(now - stalled_s, now + RECONNECT_S)
+                self._resumed_s = now + RECONNECT_S
+                self._gaps.add(now - stalled_s, self._resumed_s)
+
+    def resumed_s(self) -> float:
+        """When all sidecars report again after this server's last long stall. No earlier time counts towards
+        a verdict of "good", because the failures of a stall may be unread or lost."""
+        self.now()
+        return self._resumed_s
 
     def _notice_comeback(self, now: float) -> None:
         """The figures are incomplete until the proxies are back, and all report at their usual pace.

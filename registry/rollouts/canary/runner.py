@@ -186,12 +186,13 @@ class Canaries:
     def observe(self, state: State, canary: ServiceCanary) -> Observation:
         trial = self.trial(canary) or self._new_trial(state, canary)
         now = self._monotonic()
+        trial.since_s = max(trial.since_s, self._aggregator.resumed_s())
         (new, old) = canary_versions(state, canary)
         is_up = has_instances(state, new) or _serves_unchecked(state, new, trial.new, now)
         new_trust = _trust_level(state, new, is_up=is_up)
         old_trust = _trust_level(state, old, is_up=True)
         return Observation(
-            self._waited_s(canary, now - trial.since_s),
+            self._waited_s(canary, trial.watched_s(now)),
             modify_index(state, SPLITTER, canary.name),
             is_up,
             trial.measure(canary, now, new_trust, old_trust),

@@ -185,6 +185,9 @@ class Trial:
         self.past = past
         self._old_peak = NO_CALLS
 
+    def watched_s(self, now_s: float) -> float:
+        return max(0.0, now_s - self.since_s)
+
     def measure(self, canary: ServiceCanary, now_s: float, trust: Trust, old_trust: Trust) -> StepStats:
         """Samples the open calls, and returns all measurements so far. Call this about once a second."""
         old = self.old.whole(now_s, old_trust)
@@ -196,7 +199,7 @@ class Trial:
             old,
             self.new.recent(now_s, trust),
             self.old.recent(now_s, old_trust),
-            0.0 if self.new.has_losses else now_s - self.since_s,
+            0.0 if self.new.has_losses else self.watched_s(now_s),
             self._old_peak,
             self.past,
             self.new.operations.calls(now_s),

@@ -7,6 +7,7 @@ The catalog is a second witness where no called side can report: it knows that a
 that an intention denies a caller. Missing figures neither undo a change nor let it pass.
 """
 
+import math
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -79,6 +80,7 @@ class ChangeEvaluator:
         self.began_s = now_s
         self._complete_since_s = complete_since_s
         self.has_losses = False
+        self.resumed_s = -math.inf  # after a stall of the leader, the watch takes its whole time again
         self._default_allow = default_allow
         self._services = frozenset(watch.services)
         self._baselines = {(baseline.source, baseline.destination): baseline for baseline in watch.baselines}
@@ -177,7 +179,7 @@ class ChangeEvaluator:
         worst = self._judge((yield from self._find(state, now_s, rates)))
         if worst and worst.outcome == Outcome.UNDONE and worst.findings[0].doubt != Doubt.CHANCE:
             return worst
-        watched_s = now_s - max(self.began_s, self._complete_since_s)
+        watched_s = now_s - max(self.began_s, self._complete_since_s, self.resumed_s)
         is_steady = any(baseline.per_minute for baseline in self.watch.baselines)
         if watched_s < self.watch.duration_ms / 1000 or (is_steady and not any(rates.values())):
             return None

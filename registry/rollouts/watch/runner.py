@@ -151,6 +151,7 @@ class Watches:
         await self.way_back.tick()
 
     async def _evaluate(self, state: State, now: float, evaluator: ChangeEvaluator) -> None:
+        evaluator.resumed_s = self._aggregator.resumed_s()
         evaluator.has_losses |= any(
             self._aggregator.has_losses(service, evaluator.began_s) for service in evaluator.watch.services
         )

@@ -233,6 +233,17 @@ async def test_stalled_leader_reads_pending_reports_before_evaluating(shop):
     assert await outcome(shop, number) == "good"
 
 
+async def test_a_watch_takes_its_whole_time_again_after_a_stall_of_the_leader(shop):
+    number = await watched(shop, ANY)
+    await shop.run(10, lambda: shop.both(GOOD))
+    shop.now += 8
+    shop.aggregator._lag_s = lambda: 8
+    await shop.run(20, lambda: shop.both(GOOD))
+    assert await outcome(shop, number) == "watching"
+    await shop.run(7, lambda: shop.both(GOOD))
+    assert await outcome(shop, number) == "good"
+
+
 def gateway_on(port, **more):
     listeners = [{"Port": port, "Protocol": "http", "Services": [{"Name": "orders", **more}]}]
     return {"Kind": "ingress-gateway", "Name": "edge", "Listeners": listeners}

@@ -179,6 +179,20 @@ def calls_of(client: Client, subset: str, tally: Tally) -> None:
     client.registry.aggregator.add_calls((it, tally) for it in edges)
 
 
+@pytest.mark.parametrize(("stalled_s", "act"), [(0, Action.ADVANCE), (20, Action.HOLD)])
+async def test_a_stall_of_the_leader_does_not_count_towards_a_step(monkeypatch, stalled_s, act):
+    clock = moved_system_clock(monkeypatch)
+    async with running_registry() as client:
+        await step_of(client)
+        for subset in "v1", "v2":
+            calls_of(client, subset, Tally(200, 0, latencies({0.0004: 200})))
+        clock.passed_s = 3601
+        client.registry.aggregator._lag_s = lambda: stalled_s
+        assert decided(client).act is act
+        clock.passed_s += 3611
+        assert decided(client).act is Action.ADVANCE
+
+
 async def test_new_leader_compares_canary_with_stored_baseline_of_old_version(monkeypatch):
     async with running_registry() as client:
         become, canaries = leads(client, monkeypatch), client.registry.canaries
