@@ -73,6 +73,7 @@ class Application:
         self._interrupted: set[int] | None = None
         self._failure = 0  # the first failing exit code of an orphan
         self._kill_at = math.inf
+        self._is_hurried = False  # a further signal has cut the stop time-out short
         self._is_killed = False
         self._is_gone = False
 
@@ -168,8 +169,9 @@ class Application:
         return self._failure
 
     def kill_if_stopping(self) -> None:
-        if self._kill_at < math.inf:
-            self._kill_at = min(self._kill_at, time.monotonic())
+        if time.monotonic() < self._kill_at < math.inf:
+            self._kill_at = time.monotonic()
+            self._is_hurried = True
 
     def _advance_stop(self) -> bool:
         """Reaps and signals the processes, and kills them after the timeout. Returns whether any is left."""
@@ -185,7 +187,9 @@ class Application:
         }
         self._send_stop(groups, processes)
         if groups and time.monotonic() >= self._kill_at:
-            if not self._is_killed:
+            if not self._is_killed and self._is_hurried:
+                log.warning("not waiting for the process to stop; killing it", program=self.name)
+            elif not self._is_killed:
                 log.warning("process failed to stop within --stop-timeout; killing it", program=self.name)
             self._is_killed = True
             for group in groups | (

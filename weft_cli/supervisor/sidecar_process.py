@@ -149,9 +149,13 @@ class SidecarProcess:
             process.signal(signal.SIGTERM)  # ends its drain
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(process.wait(), END_S)
-        if not process.has_ended:
+        if process.has_ended:
+            return
+        if skip_wait.is_set():
+            log.warning("not waiting for the process to stop; killing it", program="sidecar")
+        else:
             log.warning("process failed to stop in time; killing it", program="sidecar")
-            process.kill()
+        process.kill()
 
     async def watch_connection(
         self, registration: Registration, credential: CredentialFile, core: Core

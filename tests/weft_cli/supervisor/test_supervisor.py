@@ -13,6 +13,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from structlog.testing import capture_logs
 
 from tests.support.processes import Child
 from tests.support.waiting import eventually, until
@@ -91,6 +92,15 @@ async def test_start_of_a_sidecar_is_repeated_only_after_one_has_served(monkeypa
         await supervisor._start_sidecar(None)
     supervisor._core.on_sidecar_serves(is_credential_old=False)
     await supervisor._start_sidecar(None)
+
+
+async def test_second_signal_does_not_blame_the_sidecar_for_being_slow(sidecar, monkeypatch):
+    await sidecar.start(AsyncMock(), (), os.environ)
+    monkeypatch.setattr(sidecar._process, "signal", Mock())
+    (skip_wait := asyncio.Event()).set()
+    with capture_logs() as lines:
+        await sidecar.stop(600, skip_wait)
+    assert [line["event"] for line in lines] == ["not waiting for the process to stop; killing it"]
 
 
 @pytest.mark.parametrize("has_handler", [False, True])
