@@ -41,7 +41,7 @@ from .dates import http_date
 from .downstream import DRAIN_ANNOUNCED, NOT_DRAINING, Downstream
 from .exchange import Exchange, cancel_upstream, reset_caller
 from .http1_half_closed import is_peer_reading
-from .socket_options import reset_at_close
+from .socket_options import fin_once_written, reset_at_close
 from .tls_layer import TlsLayer
 from .unframed import FLAGS_AT, KIND_AT, OPEN_WINDOW, queue_frame, queue_head, reopen_window
 
@@ -132,6 +132,7 @@ class Http1Downstream(Downstream):
         if self.closing or self.message is None:
             return False
         if not self.tunnel and not is_peer_reading(self.aio):
+            self._abort_if_cut()
             return False
         self.got_eof = True
         self.outbox.now = self.outbox.clock()
@@ -300,10 +301,8 @@ class Http1Downstream(Downstream):
                 b"HTTP/1.1 %d %b\r\ncontent-type: text/plain\r\ncontent-length: %d\r\ndate: %b\r\n%b\r\n%b"
                 % (status, REASONS.get(b"%d" % status, b""), len(body), http_date(), last, body)
             )
-        if self.until_close and not self.response_done:
-            self.abort()
-        else:
-            self._lingering_close()
+        self._abort_if_cut()
+        self._lingering_close()
 
     def _lingering_close(self) -> None:
         """Half-closes, and drops input until the caller closes or `CLOSING_S` pass. A full close could
@@ -369,6 +368,8 @@ class Http1Downstream(Downstream):
             self._process_input()
         if tls is not None:
             tls.uncork()
+        if ended and self.until_close:
+            fin_once_written(self.aio)
 
     def write(self, data: bytes) -> None:
         assert self.transport is not None
@@ -420,6 +421,7 @@ class Http1Downstream(Downstream):
             else:
                 self.is_last_request = True
                 self.until_close = True
+                reset_at_close(self.aio)
         if message.upgrade or message.method == b"CONNECT":  # the tunnel was declined, so no body follows
             self._end_request()
         # A caller that still awaits 100 Continue may or may not send its body, so close in that case too.
@@ -435,6 +437,7 @@ class Http1Downstream(Downstream):
         self.receiving = True
         self.is_last_request = True
         self.until_close = True
+        reset_at_close(self.aio)
         self.reader.start_tunnel()
         if message.method == b"CONNECT":
             return b"HTTP/1.1 200 OK\r\n\r\n"
@@ -462,6 +465,7 @@ class Http1Downstream(Downstream):
             if exchange := self.streams.get(self.sid):
                 self._on_cancelled(cast(Exchange, exchange), ErrorCode.CANCEL)
             self._end_exchange()
+            self._abort_if_cut()
             self.flush_and_close()
             return
         self.receiving = False
@@ -496,9 +500,13 @@ class Http1Downstream(Downstream):
             self.aio.write(b"".join(parts))
         self.abort()
 
+    def _abort_if_cut(self) -> None:
+        """Comes before a close, whose FIN or close_notify would complete an unfinished response."""
+        if self.until_close and not self.response_done:
+            self.abort()
+
     def abort(self) -> None:
-        if self.until_close and (not self.response_done or self.unsent_bytes()):
-            reset_at_close(self.aio)
+        self.until_close = False  # an abort empties the write buffer, which must not pass for its delivery
         super().abort()
 
     # --- ends ----------------------------------------------------------------------------------------
@@ -540,5 +548,7 @@ class Http1Downstream(Downstream):
             self._end_request()  # we now know that the next hop cannot upgrade
 
     def resume_writing(self) -> None:
+        if self.until_close and self.response_done:
+            fin_once_written(self.aio)
         super().resume_writing()
         self._open_windows()

@@ -24,7 +24,7 @@ from ..http1.reader import Reader
 from . import attempts, small_reads
 from .exchange import Exchange
 from .http1_downstream import WRITE_HIGH_BYTES
-from .socket_options import reset_at_close, send_quick_ack
+from .socket_options import fin_once_written, reset_at_close, send_quick_ack
 from .unframed import FLAGS_AT, KIND_AT, OPEN_WINDOW, queue_frame, queue_head, reopen_window
 from .upstream import Upstream
 
@@ -47,7 +47,8 @@ class Http1Upstream(Upstream):
     __slots__ = (
         "aio", "announced_idle_s", "chunked", "got_eof", "headers_received", "idle_until", "keep_alive",
         "last_read_at", "paused_at", "protocol", "read_paused", "reader", "responded", "served", "sid",
-        "timer", "timer_at", "tunnel", "waited_s", "websocket_key", "withheld_end", "withholding",
+        "timer", "timer_at", "tunnel", "tunnel_ended", "waited_s", "websocket_key", "withheld_end",
+        "withholding",
     )  # fmt: skip
 
     def __init__(self, outbox: Outbox, pool: Pool, endpoint: Endpoint) -> None:
@@ -62,6 +63,7 @@ class Http1Upstream(Upstream):
         self.protocol = b""  # the upgrade protocol that the request asks for
         self.websocket_key = b""
         self.tunnel = False  # the application has switched protocols
+        self.tunnel_ended = False  # the caller's last byte in the tunnel is written
         self.withholding = False  # the body waits for the application's 100 or 101
         self.withheld_end = b""  # a withheld empty body's last chunk, which a zero window would not hold back
         self.keep_alive = True
@@ -218,12 +220,17 @@ class Http1Upstream(Upstream):
                 raise BadMessage("sec-websocket-accept does not match the request's key")
             if not websocket.has_key(cast(Exchange, stream.peer).plan.fields):
                 raw = websocket.without_accept(raw)
+        self._start_tunnel(stream)
+        self.on_header_block(stream.sid, raw, 0)
+        self._release_body(stream)
+
+    def _start_tunnel(self, stream: Stream) -> None:
         self.headers_received = True
         self.tunnel = True
         self.keep_alive = False
         self.reader.start_tunnel()
-        self.on_header_block(stream.sid, raw, 0)
-        self._release_body(stream)
+        if not stream.state & SENT_DONE:
+            reset_at_close(self.aio)
 
     def _release_body(self, stream: Stream) -> None:
         self.withholding = False
@@ -341,10 +348,18 @@ class Http1Upstream(Upstream):
         stream: Stream | None = self.streams.get(self.sid)
         if stream is not None and (self.headers_received or not withholding):
             stream.window = OPEN_WINDOW
-        if over and self.tunnel and self.aio.can_write_eof() and stream is not None:
-            self.aio.write_eof()
+        if over and self.tunnel and not self.closing:
+            if self.aio.can_write_eof() and stream is not None:
+                self.aio.write_eof()
+            self.tunnel_ended = True
+            fin_once_written(self.aio)
         if credited:
             self._process_input()
+
+    def resume_writing(self) -> None:
+        if self.tunnel_ended:
+            fin_once_written(self.aio)
+        super().resume_writing()
 
     def _end_chunks(self, last: bytes, parts: list[bytes]) -> None:
         if self.withholding:
@@ -393,8 +408,6 @@ class Http1Upstream(Upstream):
         """Closes the connection, because HTTP/1.1 has no other way to cancel a request."""
         if stream.state == CLOSED and stream.sid not in self.streams:
             return
-        if self.tunnel and not stream.state & SENT_DONE:
-            reset_at_close(self.aio)
         request_state = cast(Exchange, stream.peer).request_state
         slot = request_state.slot if request_state is not None and self._is_at_work_on(stream) else None
         if slot is not None:

@@ -7,6 +7,7 @@ from ..errors import NotParsed
 from ..policy.local_replies import LOCAL_REPLIES
 from .detect import Choose, DetectedProtocol, detect_protocol, switch_protocol
 from .http1_downstream import Http1Downstream
+from .socket_options import fin_at_close
 from .tcp import TcpDownstream
 
 if TYPE_CHECKING:
@@ -55,6 +56,7 @@ class PresumedTcp(TcpDownstream):
             self._is_silent = False
             if (detected := detect_protocol(data)) in (DetectedProtocol.HTTP1, DetectedProtocol.HTTP2):
                 self.connection_lost(None)
+                fin_at_close(self.aio)
                 switch_protocol(self.aio, self._choose(detected), data)
                 return
         if not self.head_sent:
@@ -74,5 +76,6 @@ class PresumedTcp(TcpDownstream):
     def _await_request(self, transport: asyncio.Transport) -> None:
         if not transport.is_closing():
             self.connection_lost(None)
+            fin_at_close(transport)
             awaited = AwaitedRequest(self.outbox, self.manager, self._choose)
             switch_protocol(transport, awaited, self._early_bytes)

@@ -22,6 +22,7 @@ _KEEPALIVE = (  # detects a dead peer within two minutes
     (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 6),
 )
 _NO_LINGER = struct.pack("ii", 1, 0)
+_DEFAULT_LINGER = struct.pack("ii", 0, 0)
 _SO_ORIGINAL_DST = 80  # linux/netfilter_ipv4.h
 _SOCKADDR_IN = struct.Struct("!2xH4s8x")
 
@@ -56,10 +57,32 @@ def send_quick_ack(transport: asyncio.BaseTransport) -> None:
 
 
 def reset_at_close(transport: asyncio.BaseTransport) -> None:
-    """Makes `close` send a TCP reset. After a FIN, the peer would take a truncated stream as complete."""
+    """Makes `close` send a TCP reset. After a FIN, the peer would take a truncated stream as complete.
+
+    The kernel also does so if this process dies. So a stream that only its connection's end can complete
+    calls this at its start, and `fin_once_written` at its end.
+    """
+    _set_linger(transport, _NO_LINGER)
+
+
+def fin_at_close(transport: asyncio.BaseTransport) -> None:
+    """Undoes `reset_at_close`."""
+    _set_linger(transport, _DEFAULT_LINGER)
+
+
+def fin_once_written(transport: asyncio.WriteTransport) -> None:
+    """Undoes `reset_at_close` if the kernel has all bytes. Otherwise the protocol gets a `resume_writing` as
+    soon as it has, and must call this again."""
+    if transport.get_write_buffer_size():
+        transport.set_write_buffer_limits(high=0)
+    else:
+        fin_at_close(transport)
+
+
+def _set_linger(transport: asyncio.BaseTransport, linger: bytes) -> None:
     if (tcp := transport.get_extra_info("socket")) is not None:
         with contextlib.suppress(OSError):
-            tcp.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
+            tcp.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
 
 
 def original_destination(accepted: socket.socket) -> tuple[str, int] | None:

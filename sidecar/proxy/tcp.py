@@ -74,6 +74,7 @@ class TcpDownstream(Http1Downstream):
         super().connection_made(transport)
         if self.closing:
             return
+        reset_at_close(self.aio)
         self.outbox.now = self.outbox.clock()
         self.message = connect_message(self.manager.authority)
         self.sid = 1
@@ -100,7 +101,6 @@ class TcpDownstream(Http1Downstream):
         a refusal, and a client would take a plain close for success."""
         self.head_sent = self.until_close = encoded[10:11] == b"2"
         if not self.head_sent:
-            reset_at_close(self.aio)
             self.receiving = False  # or a FIN goes first, because uvloop aborts only in its next turn
             self.abort()
 
@@ -134,11 +134,8 @@ class TcpUpstream(Http1Upstream):
             exchange.conn.manager.telemetry, exchange.plan.series.call
         )
         self.cleaner = exchange.conn.manager.tunnel_cleaner(exchange.conn)
-        self.headers_received = True
-        self.tunnel = True
         self.responded = True
-        self.keep_alive = False
-        self.reader.start_tunnel()
+        self._start_tunnel(exchange.peer)
         if self.pool.connector.proxy_protocol:
             named = proxy_protocol.parse_addresses(exchange.block.extra.value(ENDS) or b"")
             super().write(

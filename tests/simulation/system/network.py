@@ -248,7 +248,7 @@ class Endpoint(Pollable):
         if self in self.boot.bound.get(self._key, ()):
             self.boot.bound[self._key].remove(self)
         self.stop_listening()
-        is_abrupt = self.received or (socket.SOL_SOCKET, socket.SO_LINGER) in self.options
+        is_abrupt = self.received or any(self.options.get((socket.SOL_SOCKET, socket.SO_LINGER), b""))
         if self.peer and is_abrupt and not self.is_broken:
             self.send(RESET)
         else:
