@@ -52,7 +52,10 @@ def dropped_for_good() -> None:
     from registry.raft.config import Change, ChangeKind
     from registry.replica import member_rules
 
-    _replace(member_rules, "_drop", lambda _cluster, server: Change(ChangeKind.REMOVE, server.id))
+    def final(kind, *arguments):
+        return Change(ChangeKind.REMOVE if kind is ChangeKind.DROP else kind, *arguments)
+
+    _replace(member_rules, "Change", final)
 
 
 @planted
