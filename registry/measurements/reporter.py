@@ -194,7 +194,7 @@ class Reporter:
         inbound = [pair for pair in calls if pair[0].inbound]
         unnamed = [edge for edge, tally in inbound if edge.source not in named and tally.is_admitted]
         report = Report(calls, parts, list(self._method_calls(state, methods)) if methods else (), unnamed)
-        if received := [tally for _, tally in inbound if not (tally.refused and _is_refused(tally))]:
+        if received := [tally for _, tally in inbound if not _is_refused(tally)]:
             report.parts.append((Part(INSTANCE, self.service, self.instance), Tally.merge(received)))
         for edge, tally in inbound:
             if tally.queued:

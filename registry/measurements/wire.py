@@ -416,7 +416,7 @@ def _parse_common_fields(tally: Tally, call: Measurement | CallTally) -> Tally:
 
 
 def _parse_fine(fine: bytes, first: int) -> int:
-    if (size := len(fine)) % _FINE_BYTES or first + size // _FINE_BYTES > FINE_BUCKETS:
+    if len(fine) % _FINE_BYTES or first + len(fine) // _FINE_BYTES > FINE_BUCKETS:
         raise _invalid_error(
             f"the fine-grained latency histogram is malformed or has over {FINE_BUCKETS} buckets"
         )
