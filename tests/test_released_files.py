@@ -15,6 +15,7 @@ from registry.agent_join.known_lineage import KnownLineage
 from registry.agent_join.machine_identity import MachineIdentity
 from registry.agent_sync.store import Store
 from registry.agent_sync.tokens import TokenStore
+from registry.backup.dated import dated_copies
 from registry.backup.verification import load, verify_ca_key
 from registry.catalog.tables.acl_auth_methods import AUTH_METHODS
 from registry.catalog.tables.authority import AUTHORITY
@@ -22,24 +23,28 @@ from registry.catalog.tables.makers import MAKERS
 from registry.catalog.tables.restore_parts import RESTORE_PARTS
 from registry.catalog.tables.services import SERVICES
 from registry.identity.cluster_secrets import ClusterSecrets
+from registry.identity.machine_access import MachineAccess
 from registry.local_services import definitions
 from sidecar.config.state_dir import StateDir
 from tests.samples.logs import read_sample
 from tests.support.real_processes.released import RELEASES
 from tests.support.real_processes.servers import TOKEN
 from weft.identity import credential
-from weft.kernel.files import write_private
+from weft.kernel.files import read_token, write_private
 from weft.protocol.lineage import Lineage
+from weft.protocol.machines import entry_of_secret
+from weft.proxy_rules.claims import claims_of
 from weft_cli.client import login_store
 from weft_cli.discovery.state import restore
 from weft_cli.program import run
 from weft_cli.supervisor import picked_ports
 from weft_cli.units import application, records, systemd
 
-since_0_3_0 = pytest.mark.parametrize("folder", ["c371018b", "bb4b59b5", "87946284"], indirect=True)
-since_0_4_0 = pytest.mark.parametrize("folder", ["bb4b59b5", "87946284"], indirect=True)
-since_0_5_0 = pytest.mark.parametrize("folder", ["87946284"], indirect=True)
 COMMITS = [release[:8] for release in RELEASES]
+since_0_3_0 = pytest.mark.parametrize("folder", COMMITS[3:], indirect=True)
+since_0_4_0 = pytest.mark.parametrize("folder", COMMITS[4:], indirect=True)
+since_0_5_0 = pytest.mark.parametrize("folder", COMMITS[5:], indirect=True)
+since_0_6_0 = pytest.mark.parametrize("folder", COMMITS[6:], indirect=True)
 
 
 def unpack(name, tmp_path, monkeypatch):
@@ -186,7 +191,7 @@ def test_sidecar_state_loads_with_request_limit_and_claims(folder):
     resources, _ = StateDir(folder, "dc1/s1/web").load_config()
     proxy, (rule,) = resources["proxy"].proxy, resources["intentions"].intentions.rules[:1]
     assert (proxy.max_inbound_requests, proxy.telemetry.access_log_grpc_message) == (8, True)
-    word, boolean = rule.jwt.providers[0].all_claims
+    word, boolean = claims_of(rule.jwt.providers[0])
     assert (word.word, boolean.boolean) == ("read", True)
 
 
@@ -242,3 +247,18 @@ def test_enabled_instances_are_found_by_their_settings_files(folder, monkeypatch
         ("till@blue", "blue", 8082, ""),
         ("web", "web-8080", 8080, "shop.service"),
     ]
+
+
+@since_0_6_0
+def test_local_secret_still_fits_its_machine_key(folder):
+    key = read_token(MachineAccess("s1", folder).key_file)
+    assert entry_of_secret(key, read_token(folder / "kiosk.token")) == "kiosk"
+
+
+@since_0_6_0
+def test_dated_backup_is_listed_and_loads(folder):
+    (copy,) = dated_copies(folder)
+    with copy.path.open("rb") as file:
+        saved = load(file)
+    assert (saved.meta.level, saved.unverified) == (50, ())
+    assert {method.type for method in saved.state[AUTH_METHODS].values()} == {"jwt", "oidc"}

@@ -7,7 +7,7 @@ from pathlib import Path
 from google.protobuf.descriptor import Descriptor
 
 from registry.catalog import upgrade_gate
-from registry.catalog.upgrade_gate import ANY_AUDIENCE_TERM, KIND, SELECTOR, TERMS_FILE, Term
+from registry.catalog.upgrade_gate import KIND, SELECTOR, TERMS_FILE, Term
 from registry.config_entries.kinds import KINDS
 from registry.config_entries.schema import fields_of
 from registry.filter.fields import Field, ListOf, MapOf, Struct
@@ -16,7 +16,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 
 def all_terms() -> set[Term]:
-    terms = {ANY_AUDIENCE_TERM, *_of_message(Command.DESCRIPTOR), *_of_selectors(SELECTOR, HEALTH_ENTRY)}
+    terms = {*_of_message(Command.DESCRIPTOR), *_of_selectors(SELECTOR, HEALTH_ENTRY)}
     for name, kind in KINDS.items():
         terms |= {(KIND, name), *_of_class(name, kind)}
     return terms

@@ -3,4 +3,4 @@
 The other modules here only provide public names. Begin with `kernel/errors.py`.
 """
 
-__version__ = "0.6.0.dev0"  # a build replaces it: see release/version.py
+__version__ = "0.7.0.dev0"  # a build replaces it: see release/version.py

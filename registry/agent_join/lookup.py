@@ -84,14 +84,5 @@ async def look_up_cluster(session: aiohttp.ClientSession, endpoint: Endpoint) ->
         raise ServersUnreachable(f"{endpoint.address} is not a Weft server") from None
 
 
-async def look_up_version(session: aiohttp.ClientSession, endpoint: Endpoint) -> str:
-    """Returns "0.5.0" or "" for a server whose ClusterResponse has no version. Raises as `call` does.
-
-    An agent's token may not read the version, so this asks whether the server has a route that 0.5.0 added.
-    """
-    status, _ = await endpoint.call(session, "OPTIONS", "/v1/mesh/enforcement", LOOKUP_TIMEOUT_S)
-    return "" if status == 404 else "0.5.0"
-
-
 def one_line(text: str) -> str:
     return " ".join(text.split())[:300]

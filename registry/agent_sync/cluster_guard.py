@@ -21,7 +21,7 @@ from weft.protocol.releases import is_too_old, too_old
 
 from ..agent_join.errors import OldServer, ServerBusy, ServerTooOld
 from ..agent_join.known_lineage import KnownLineage
-from ..agent_join.lookup import Endpoint, look_up_cluster, look_up_version
+from ..agent_join.lookup import Endpoint, look_up_cluster
 from ..agent_join.recovery import describe_other_cluster
 from .errors import ForeignServer
 
@@ -75,8 +75,7 @@ class ClusterGuard:
                     self._verify_lineage(address)
                     return
                 raise
-            if answer.version or address not in self._versions:
-                self._record_version(address, answer.version or await look_up_version(session, endpoint))
+            self._record_version(address, answer.version)
             self._passed_at.pop(address, None)
             self._verify_trust_domain(address, answer.cluster.trust_domain, answer.is_restored)
             self._lineages[address] = Lineage.of(answer.lineage)

@@ -17,7 +17,6 @@ from ..catalog.rules_digest import digest_of_rules
 from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import State
 from ..catalog.tables.services import watch_service
-from ..catalog.upgrade_gate import is_upgraded
 from ..cluster.errors import RestoreLocksOut, RestoreRevives, RestoreWidens
 from ..cluster.servers import registered_servers
 from ..identity.cluster_secrets import ClusterSecrets
@@ -106,20 +105,14 @@ class Restorer:
 
     async def _check_access(
         self, before: State, whole: list[bytes], request: RestoreRequest
-    ) -> tuple[Effects, RestoreTerms | None]:
+    ) -> tuple[Effects, RestoreTerms]:
         """Returns what the restore will do, and the terms of its command. Raises RestoreRefused."""
-        # The previous release's restore takes no terms, and revives every secret.
-        takes_terms = is_upgraded(before)
-        terms = RestoreTerms(revives_secrets=True)
-        if takes_terms:
-            terms = RestoreTerms(revives_secrets=request.revives_secrets, accessor_id=request.accessor_id)
+        terms = RestoreTerms(revives_secrets=request.revives_secrets, accessor_id=request.accessor_id)
         effects = await self._rehearsal.run(before, whole, terms, self._writer.now_ms())
         if effects.revived and not request.revives_secrets:
             raise RestoreRevives(effects.revived)
         if effects.widenings and not request.accepts_widening:
             raise RestoreWidens(effects.widenings, effects.still_revoked)
-        if not takes_terms:
-            return effects, None
         if effects.locks_out:
             raise RestoreLocksOut
         if not request.accepts_widening:

@@ -1,8 +1,8 @@
-"""Sans-IO. Finds the addresses and keys of a row that 0.5.0 refused, in old logs and beside its servers."""
+"""Sans-IO. Finds the addresses and keys of a row that 0.5.0 refused, for its logs."""
 
 from weft.pb.catalog.v1.state_pb2 import Node, Service
 
-from .rules import META_KEY, host_in, is_host
+from .rules import META_KEY, is_host
 
 
 def free_text_in(row: Node | Service) -> str:
@@ -16,15 +16,3 @@ def free_text_in(row: Node | Service) -> str:
             return "Address with another text than a host"
         tagged = [at.address for at in row.tagged_addresses.values()]
     return "" if all(map(is_host, filter(None, tagged))) else "TaggedAddresses with another text than a host"
-
-
-def drop_free_texts(node: Node, service: Service) -> None:
-    for key in [key for key in node.meta if not META_KEY.fullmatch(key)]:
-        del node.meta[key]
-    for tag in [tag for tag, text in node.tagged_addresses.items() if text and not is_host(text)]:
-        del node.tagged_addresses[tag]
-    for tag in [
-        tag for tag, at in service.tagged_addresses.items() if at.address and not is_host(at.address)
-    ]:
-        del service.tagged_addresses[tag]
-    service.address = host_in(service.address)

@@ -11,17 +11,13 @@ from functools import cache
 from importlib.resources import files
 from typing import Any
 
-import orjson
 from google.protobuf.message import Message
 
 from weft.pb.catalog.v1.command_pb2 import Command
-from weft.pb.catalog.v1.state_pb2 import Node, Service
-from weft.protocol.audiences import ANY_AUDIENCE, is_any_audience
 from weft.protocol.releases import PREVIOUS_RELEASE, THIS_RELEASE
 
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.kinds import decode_entry
-from ..config_entries.mesh_wide import JwtProvider
 from ..config_entries.routing import Subset
 from ..config_entries.schema import non_defaults
 from ..config_entries.service_intentions import decode_permissions
@@ -29,7 +25,6 @@ from ..errors import ServerTooOld
 from ..filter.expression import comparisons
 from ..filter.fields import Field, ListOf, MapOf, Struct
 from ..filter.rows import HEALTH_ENTRY
-from .free_texts import free_text_in
 from .servers import ID_META, server_rows
 from .state import State
 from .tables.cluster_version import COMMAND_VERSION, PREVIOUS_VERSION, version_of
@@ -41,8 +36,6 @@ SELECTOR = "Filter"
 Term = tuple[str, str]
 """What has the term, and its name, such as ("Check", "code") or ("mesh.Peering", "MaxLeafAge")."""
 
-ANY_AUDIENCE_TERM = "Audiences", ANY_AUDIENCE
-
 
 def is_upgraded(state: State) -> bool:
     """Whether the log holds a command of today's version. No server of the previous release can run then."""
@@ -53,12 +46,10 @@ def fit_to_servers(command: Command, state: State, versions: Mapping[str, int]) 
     """Gives the command the previous release's version if a server needs that, and returns whether it did.
 
     `versions` has the version of each server by its id, or 0 if unknown. Raises ServerTooOld.
-    The previous release knows no conditions, so the command loses them. Its proposer has checked them.
     """
     behind = [server_id for server_id, version in versions.items() if version < COMMAND_VERSION]
     if not behind or command.version < COMMAND_VERSION:
         return False
-    command.ClearField("conditions")
     if new := next((term for term in terms_of(command) if term not in previous_terms()), None):
         nodes = {row.meta[ID_META]: row.node for row in server_rows(state)}
         names = ", ".join(sorted(nodes.get(server_id, server_id) for server_id in behind))
@@ -79,8 +70,6 @@ def previous_terms() -> frozenset[Term]:
 def terms_of(command: Command) -> Iterator[Term]:
     """Yields the terms that the command uses."""
     yield from _terms_of_message(command)
-    if any(_binds_any_audience(method.config_json) for method in command.set_acl.auth_methods):
-        yield ANY_AUDIENCE_TERM
     canary = command.move_canary
     writes = (write.body for write in command.apply_entries.writes)
     with suppress(InvalidEntry):  # every server refuses the command for it
@@ -92,14 +81,7 @@ def terms_of(command: Command) -> Iterator[Term]:
             yield from _terms_of_object("service-intentions.Sources.Permissions", permission)
 
 
-def _binds_any_audience(config_json: bytes) -> bool:
-    settings = orjson.loads(config_json or b"{}").items()
-    return any(key.lower() == "boundaudiences" and is_any_audience(value or ()) for key, value in settings)
-
-
 def _terms_of_message(message: Message) -> Iterator[Term]:
-    if isinstance(message, Node | Service) and (text := free_text_in(message)):
-        yield message.DESCRIPTOR.name, text
     for field, value in message.ListFields():
         yield message.DESCRIPTOR.name, field.name
         items = value.values() if isinstance(value, Mapping) else value if field.is_repeated else (value,)
@@ -119,8 +101,6 @@ def _terms_of_object(owner: str, value: Any) -> Iterator[Term]:
                 yield from _terms_of_object(f"{owner}.{spec.name}", item)
             elif spec.choices:
                 yield f"{owner}.{spec.name}", item
-    if isinstance(value, JwtProvider) and is_any_audience(value.audiences):
-        yield ANY_AUDIENCE_TERM
     if isinstance(value, Subset):
         for comparison in comparisons(value.filter):
             yield from _terms_of_selector(SELECTOR, HEALTH_ENTRY, comparison.selector)

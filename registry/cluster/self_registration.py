@@ -13,11 +13,11 @@ from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable, Wef
 from .. import CONSUL_VERSION
 from ..catalog.cross_table.registrations import register
 from ..catalog.rows import NO_INDEXES
-from ..catalog.servers import COMMAND_VERSION_META, ID_META, SERVER_SERVICE, versions_by_server
+from ..catalog.servers import COMMAND_VERSION_META, ID_META, SERVER_SERVICE
 from ..catalog.state import State
 from ..catalog.tables.checks import NODE_ALIVE_ID, NODE_ALIVE_NAME, NODE_ALIVE_OUTPUT, PASSING, Check
 from ..catalog.tables.cluster_secrets import WATCH_SECRETS
-from ..catalog.tables.cluster_version import COMMAND_VERSION, PREVIOUS_VERSION
+from ..catalog.tables.cluster_version import COMMAND_VERSION
 from ..catalog.tables.nodes import NODES, Node, watch_node
 from ..catalog.tables.services import SERVICES, Service
 from ..errors import CommandRefused, NotReady
@@ -79,12 +79,7 @@ class SelfRegistration:
         has the name, and the errors of `Log.propose` and `Log.read_index`."""
         await self._check_name(self._log.view())
         alive = Check(self._node.name, NODE_ALIVE_ID, NODE_ALIVE_NAME, PASSING, output=NODE_ALIVE_OUTPUT)
-        command = self._writer.build_command(
-            lambda stamp: register(stamp, self._node, [self._service], [alive])
-        )
-        if min(versions_by_server(self._log.view()).values(), default=PREVIOUS_VERSION) < PREVIOUS_VERSION:
-            command.version = 1  # a leader of 0.5.0 takes no other until this write has renewed an old row
-        await self._writer.propose_stamped(command)
+        await self._writer.propose(lambda stamp: register(stamp, self._node, [self._service], [alive]))
         await self._log.read_index()  # wait until this server has applied the write; a follower may lag
         for old in server_node_names(self._log.view(), self._service.meta.get(ID_META, "")):
             if old != self._node.name:

@@ -13,7 +13,6 @@ from ..catalog.tables.acl_tokens import TOKENS, login_to_pb
 from ..catalog.tables.holders import login_of
 from ..catalog.tables.machines import entries_of, machine_accessor
 from ..catalog.tables.registrants import REGISTRANTS_BY_ACCESSOR, REGISTRANTS_BY_PROOF
-from ..catalog.upgrade_gate import is_upgraded
 from .authenticator import Authenticator
 from .errors import TokenUnknown
 from .machine_access import MachineAccess
@@ -57,7 +56,7 @@ class ServerAccess(MachineAccess):
         """
         state = self._view()
         acl = self._authenticator
-        if acl is None or not is_upgraded(state) or (caller.runs and not caller.runs.wanted):
+        if acl is None or (caller.runs and not caller.runs.wanted):
             return None
         is_stored = (caller.accessor_id,) in state[TOKENS]
         is_rotated = acl.management is not None and acl.management.accessor_id == caller.accessor_id

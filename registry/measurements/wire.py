@@ -331,7 +331,6 @@ def encode_report(
     methods: Iterable[tuple[Edge, Tally]] = (),
 ) -> ReportRequest:
     return ReportRequest(
-        names_reporters=True,  # a leader of 0.5.0 reads it
         calls=[_encode_tally(*pair) for pair in tallies.items()],
         parts=[_encode_part(part, _encode_tally(NOT_ALLOWED, tally)) for part, tally in parts],
         open_calls=map(_encode_sample, samples),

@@ -34,18 +34,13 @@ async def hear_agents(leases: LeaseTable) -> list[str]:
 async def find_unheard_agents(nodes: Collection[str], leases: LeaseTable, proxies: Proxies) -> set[str]:
     """Asks all servers. Returns those of `nodes` whose next heartbeat does not arrive."""
     unheard = set(nodes)
-    has_old_server = False
 
     async def ask_here() -> None:
         unheard.difference_update(await hear_agents(leases))
 
     async def ask(row: ServerEntry) -> None:
-        nonlocal has_old_server
         if answer := await proxies.ask_server(row, ProxiesRequest(hears_agents=True), ASK_S):
             unheard.difference_update(answer.heard_agents)
-            if not answer.has_heard_agents:
-                await asyncio.sleep(LISTEN_S)
-                has_old_server = True
 
     if not unheard:
         return unheard
@@ -57,5 +52,4 @@ async def find_unheard_agents(nodes: Collection[str], leases: LeaseTable, proxie
             _, asking = await asyncio.wait(asking, return_when=asyncio.FIRST_COMPLETED)
     finally:
         await tasks.close()
-    # A server of 0.5.0 cannot tell. By now, the leader has marked those of its agents that are silent.
-    return set() if has_old_server else unheard
+    return unheard

@@ -334,8 +334,6 @@ class Aggregator:
             self.store.count_dropped(now, lost=request.left_out)
             if request.gap_ms:
                 self._gaps.add(now - request.gap_ms / 1000, now)
-            elif request.left_out:  # a follower of 0.5.0 reports no gaps
-                self._add_gap_for_drop(now, REPORT_S)
             self._incomplete |= dict.fromkeys(request.incomplete, now)
             for meter in self.meters:
                 meter.has_losses |= service_and_subset(meter.target)[0] in request.incomplete

@@ -15,7 +15,7 @@ import structlog
 
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import WeftError
-from weft.kernel.troubles import Fault, Part, Trouble
+from weft.kernel.troubles import Trouble
 from weft.pb.mesh.v1.mesh_pb2 import DataPlane
 from weft.pb.server.v1.server_pb2 import ProxiesRequest, ProxiesResponse
 from weft.pb.server.v1.server_pb2 import ProxyStatus as ProxyMessage
@@ -98,9 +98,7 @@ class ProxyStatus:
         """Records that the subscriber has accepted all that it needs as of the catalog's `index`."""
         self.held_index = max(self.held_index, index)
         is_held_back = self.data_plane and (self.data_plane.waiting or self.data_plane.refused)
-        # A sidecar of 0.5.0 does not tell what it has saved, but only that its disk hangs.
-        is_hung = any(trouble[:2] == (Part.DISK, Fault.HUNG) for trouble in self.troubles)
-        if not (is_held_back or is_hung or self.has_unsaved_rules):
+        if not (is_held_back or self.has_unsaved_rules):
             self.confirmed_index = self.held_index
 
     def set_troubles(self, troubles: tuple[Trouble, ...]) -> None:
@@ -332,7 +330,6 @@ def _rank(status: ProxyStatus) -> tuple[bool, bool, bool, int]:
 
 def proxies_response(statuses: Sequence[ProxyStatus]) -> ProxiesResponse:
     return ProxiesResponse(
-        has_confirmations=True,  # servers of 0.5.0 read it
         proxies=[
             ProxyMessage(
                 instance_key=status.instance_key,

@@ -30,7 +30,6 @@ from ..catalog.tables.seen_calls import (
     record_calls,
     recorded_plaintext_name,
 )
-from ..catalog.upgrade_gate import is_upgraded
 from ..config_entries.checks import NAME
 from ..config_entries.service_intentions import AUDIT
 from ..errors import OutcomeUnknown
@@ -170,7 +169,7 @@ class SeenCalls:
         source = recorded_plaintext_name(state, edge.destination, edge.source)
         row = state[SEEN_PLAINTEXT].get((edge.destination, source))
         is_missing = row is None or now_ms - row.last_ms >= REFRESH_MS
-        if is_missing and len(self._due) < PAIRS_MAX and is_upgraded(state):  # 0.5.0 lacks the table
+        if is_missing and len(self._due) < PAIRS_MAX:
             self._due[source, edge.destination] = None
         return is_missing
 

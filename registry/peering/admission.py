@@ -25,17 +25,12 @@ def digest(data: bytes) -> bytes:
 
 
 def supported_versions() -> pb.Versions:
-    return pb.Versions(oldest=1, newest=1, weft=__version__)
+    return pb.Versions(weft=__version__)
 
 
-def check_version(peer: str, version: str, inventory: pb.Inventory) -> None:
-    """Raises PeerTooOld if the peer, which has named its Weft `version` or none, is too old.
-
-    0.5.0 names none, and sends the same frames as 0.3.0 and 0.4.0. So these three count as 0.5.0. Still
-    older ones lack `accepts_roles`, and would never revoke a role that their cluster has shared.
-    """
-    counts_as = version or ("0.5.0" if inventory.HasField("accepts_roles") else "")
-    if is_too_old(counts_as):
+def check_version(peer: str, version: str) -> None:
+    """Raises PeerTooOld if the peer, which has named its Weft `version` or none, is too old."""
+    if is_too_old(version):
         raise PeerTooOld(too_old(f"peer {peer}", version))
 
 

@@ -62,7 +62,6 @@ class Inbox:
         inventory = pb.Inventory(
             trust=digest(trust.body) if trust else b"",
             gateways=digest(gateways.body) if gateways else b"",
-            takes_long_tags=True,
             accepts_roles=self.accepts_roles,
         )
         for row in state[IMPORTED_SERVICES].prefix(key):

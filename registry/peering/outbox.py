@@ -13,7 +13,6 @@ from weft.pb.peering.v1 import peering_pb2 as pb
 from weft.pb.peering.v1.exports_pb2 import ExportedTrust
 
 from ..catalog.acl_rules import WATCH_ACL
-from ..catalog.free_texts import drop_free_texts
 from ..catalog.state import Read, State, WatchKey
 from ..catalog.tables.revocations import REVOCATIONS, WATCH_REVOCATIONS
 from ..catalog.tables.roots import ROOTS, WATCH_ROOTS
@@ -66,20 +65,13 @@ class Outbox:
     """The sending side of one stream. Raises PeeringRefused if the peer's list of imports is invalid."""
 
     def __init__(
-        self,
-        peer: str,
-        inventory: pb.Inventory,
-        now: float,
-        roles: RoleOutbox | None = None,
-        *,
-        is_old: bool = False,
+        self, peer: str, inventory: pb.Inventory, now: float, roles: RoleOutbox | None = None
     ) -> None:
         if len(inventory.services) > limits.SERVICES_MAX or not all(map(str.isprintable, inventory.services)):
             raise PeeringRefused(f"the inventory must have at most {limits.SERVICES_MAX} printable names")
         self.refused: dict[str, str] = {}  # subject -> why the peer refused it
         self.roles = roles  # None unless the peer accepts them
         self._peer = peer
-        self._is_old = is_old  # the peer runs 0.5.0
         self._began = now
         self._peer_digests = {**inventory.services, TRUST: inventory.trust, GATEWAYS: inventory.gateways}
         self._listed: Read[tuple[str, ...]] | None = None
@@ -191,8 +183,6 @@ class Outbox:
         if subject not in self._names:
             return None, ()
         service = export_service(state, self._peer, subject)
-        for instance in service.rows.instances if self._is_old else ():
-            drop_free_texts(instance.node, instance.service)  # or else it would refuse the whole service
         if service.rows.ByteSize() > limits.SERVICE_BYTES_MAX:
             # With long tags the peer would refuse the service, and keep calling its outdated instances.
             strip_long_tags(service.rows)

@@ -159,11 +159,11 @@ class Session:
                 self._receive_heartbeat(frame.heartbeat)
             case "inventory" if self.outbox is None:
                 held = frame.inventory
-                check_version(self.fence.name, self.version, held)
+                check_version(self.fence.name, self.version)
                 roles = None
                 if held.accepts_roles:
                     roles = RoleOutbox(self._peering, held.acl, self._parts.secret_box)
-                self.outbox = Outbox(self.fence.name, held, self._now(), roles, is_old=not self.version)
+                self.outbox = Outbox(self.fence.name, held, self._now(), roles)
                 self._work.set()
             case "ack" if self.outbox:
                 self.outbox.acknowledge(frame.ack)

@@ -8,13 +8,11 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from weft.protocol.automatic_steps import LEADER
 
 from ..catalog.command import REQUEST_ID_BYTES, Builder, Stamp
-from ..catalog.conditions import check_conditions
 from ..catalog.cross_table.history import add_author, is_entry_command
 from ..catalog.settling import log_time_after
 from ..catalog.state import State
 from ..catalog.tables.log_time import LOG_TIME, LogTime
 from ..catalog.tables.makers import add_maker, made_by
-from ..catalog.upgrade_gate import is_upgraded
 from .attempts import ATTEMPT
 from .audit_context import AUDIT_TRAIL, AuditTrail
 from .port import Log, Result
@@ -43,8 +41,6 @@ class Writer:
         attempt = ATTEMPT.get()
         if attempt and attempt.conditions:
             command.conditions.extend(attempt.conditions)
-            if not is_upgraded(state := self._log.view()):  # beside 0.5.0, they do not enter the log
-                check_conditions(state, attempt.conditions)
         result = await self._log.propose(command)
         if attempt and attempt.state:
             attempt.state = self._log.view()

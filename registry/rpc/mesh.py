@@ -23,10 +23,9 @@ from weft.protocol.features import (
     ROWS,
     SERVERS,
     SIDECAR_FEATURES,
-    is_proxy_too_old,
 )
 from weft.protocol.lineage import METADATA_KEY as LINEAGE_KEY
-from weft.protocol.releases import too_old
+from weft.protocol.releases import is_too_old, too_old
 
 from ..catalog.state import State
 from ..catalog.tables.credentials import CredentialRecord, watch_credential
@@ -56,7 +55,6 @@ HELLO_TIMEOUT_S = 10.0  # how long a sidecar may take to send Hello after it ope
 STREAMS_PER_INSTANCE_MAX = 4  # one in use, one left by a dead connection, and headroom
 VERSION_CHARS_MAX = 64  # the version text in a sidecar's Hello is cut to this length
 _FEATURES = SIDECAR_FEATURES | {ON_DEMAND, ROWS, ADDRESSES, APP_METRICS}
-_TAKES_DATA_PLANES = "weft-data-plane", "1"  # an agent of 0.5.0 reports on its xDS clients only after this
 Context = grpc.aio.ServicerContext[Any, Any]
 
 
@@ -140,8 +138,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 if hello.HasField("data_plane"):
                     status.set_data_plane(hello.data_plane)
                 _refuse_if_too_old(status)
-                headers = [_TAKES_DATA_PLANES] if hello.HasField("data_plane") else []
-                await _send_headers(context, (LINEAGE_KEY, lineage_of(self._log.view()).to_text()), *headers)
+                await _send_headers(context, (LINEAGE_KEY, lineage_of(self._log.view()).to_text()))
                 if hello.versions:
                     self._aggregator.comeback.on_return()
                 stream = Stream(record, hello, status)
@@ -259,7 +256,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
 
 def _refuse_if_too_old(status: ProxyStatus) -> None:
     """Raises ProxyTooOld. For an xDS client, the version is that of the agent, which reads its rules."""
-    if is_proxy_too_old(status.sidecar_version, status.features):
+    if is_too_old(status.sidecar_version):
         who = "the agent of proxy" if status.data_plane else "proxy"
         status.refused = too_old(f"{who} {status.instance_key}", status.sidecar_version)
         status.has_left = True

@@ -168,7 +168,7 @@ class Connection:
         raise NotImplementedError
 
     def on_report(self, payload: bytes) -> None:
-        """Called on an AVOID or REPORT extension frame, which carries the state of the peer's application."""
+        """Called on a REPORT extension frame, which carries the state of the peer's application."""
 
     def on_probe_answered(self) -> None:
         """Called when the peer has acknowledged our SETTINGS, which also serve as a liveness probe."""

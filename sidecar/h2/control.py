@@ -386,7 +386,6 @@ HANDLERS: dict[int, Callable[[Connection, int, int, bytes], None]] = {
     frames.GOAWAY: _on_goaway,
     frames.WINDOW_UPDATE: _on_bad_window_update,
     frames.RENEWAL: _on_renewal,
-    frames.AVOID: _on_report,
     frames.REPORT: _on_report,
     frames.QUEUE: _on_queue,
 }

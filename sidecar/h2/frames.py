@@ -20,8 +20,7 @@ WINDOW_UPDATE: Final = 0x8
 CONTINUATION: Final = 0x9
 
 RENEWAL = 0xF7  # our extension frame (section 5.5); `proxy.renewal` describes its payload
-AVOID = 0xF8  # ours too; `proxy.reports` describes it
-REPORT = 0xF9  # likewise
+REPORT = 0xF9  # ours too; `proxy.reports` describes it
 QUEUE = 0xFA  # and this; `proxy.hand_back` describes it, and its flags
 ROOM = 0x0
 WAITING = 0x1

@@ -28,7 +28,7 @@ def attribute_error(exchange: Exchange, error: Block, from_sidecar: bool) -> Blo
         keep_grpc_message(exchange, _header_value(error, b"grpc-message"))
     if from_sidecar:
         exchange.reason = own_reply_reason(error) or exchange.reason
-    elif exchange.plan.series.call.direction is Direction.INBOUND and _needs_mark(error):
+    elif exchange.plan.series.call.direction is Direction.INBOUND and own_reply_reason(error):
         return Block(error.head, error.extra.with_wire(error.extra.wire + _MARK))
     return error
 
@@ -53,15 +53,6 @@ def own_reply_reason(error: Block) -> str:
 def is_stale_reply(error: Block) -> bool:
     """Whether the peer sidecar says that a reused connection to its application broke under the request."""
     return bool(_header_value(error, STALE_HEADER)) and own_reply_reason(error) == STALE.reason
-
-
-def _needs_mark(error: Block) -> bool:
-    """Whether the caller's sidecar would take our application's error for a local reply of ours.
-
-    One of 0.5.0 also goes by grpc-message, which may be all that the application has passed on.
-    """
-    has_local_message = _header_value(error, b"grpc-message").startswith(b"weft: ")
-    return bool(own_reply_reason(error)) or (has_local_message and not _header_value(error, RELAYED))
 
 
 def _header_value(block: Block, name: bytes) -> bytes:

@@ -1,7 +1,6 @@
 """The HTTP/2 extension frames in which a sidecar reports its application's state to calling sidecars.
 
-The payload is the value of a `State`. It travels in a REPORT frame. A sidecar of 0.5.0 sends some states in
-an AVOID frame, which means the same.
+The payload is the value of a `State`. It travels in a REPORT frame.
 
 The payload APP_DOWN says that the sidecar refuses all requests, because the application does not listen or
 fails a check. It does not change the instance's rank. It only lets callers distinguish those refusals from

@@ -112,8 +112,8 @@ class Shop(BootedMesh):
     def enable_instances(self):
         for number, host in self.homes.items():
             is_second = number > 1 and host is self.struck
-            if number in self.enabled or (is_second and "weft 0.4." in host.run("weft --version")):
-                continue  # 0.4.0 has one instance to a machine
+            if number in self.enabled:
+                continue
             host.write("/srv/orders.py", ORDERS)
             host.write("/etc/systemd/system/orders@.service", ORDERS_UNIT, 0o644)
             flags = f"--port {9000 + number} --upstream web={9200 + number}"

@@ -96,21 +96,21 @@ def test_ansible_role_upgrades_from_release_under_load(playbook):
             host.run("dpkg --install old.deb")
         caller = site["s1"]
         caller.run("weft join --init 10.0.0.1")
-        for name in ("s2", "s3", "vm1", "vm2"):
-            for file in ("servers.join", "agents.join", "services.token"):
-                site[name].write(file, caller.run(f"cat {KEYS}/{file}"))
-            if name.startswith("s"):
-                site[name].run("weft join --as-server 10.0.0.1 --token-file servers.join")
-            else:
-                site[name].run(f"weft join 10.0.0.1 --token-file agents.join && systemd-run {APPLICATION}")
-                site[name].run("weft enable orders --port 9001 --token-file services.token")
+        for name in ("s2", "s3"):
+            site[name].write("servers.join", caller.run(f"cat {KEYS}/servers.join"))
+            site[name].run("weft join --as-server 10.0.0.1 --token-file servers.join")
+        for name in ("vm1", "vm2"):
+            create = f"weft join-token create --node {name} --service orders"
+            site[name].write("vm.join", caller.run(f"{create} --token-file {KEYS}/management.token"))
+            site[name].run(f"weft join 10.0.0.1 --token-file vm.join && systemd-run {APPLICATION}")
+            site[name].run("weft enable orders --port 9001")
         operator(site, "intention create web orders")
         proxy = {"Upstreams": [{"DestinationName": "orders", "LocalBindPort": 9002}]}
         web = {"Name": "web", "Port": 9000, "Connect": {"SidecarService": {"Proxy": proxy}}}
         caller.write("/etc/weft/sidecars/web.json", json.dumps(web))
         caller.run(
             "cd /etc/weft/sidecars && weft services register --credential web.credential web.json "
-            f"--token-file {KEYS}/services.token && systemctl enable --now weft-sidecar@web"
+            f"--token-file {KEYS}/management.token && systemctl enable --now weft-sidecar@web"
         )
         edit(playbook, "web: --upstream orders=9002 --unit web", "orders: --port 9001 --unit orders")
         eventually(lambda: has_three_voters(site), "three servers vote")
@@ -141,10 +141,6 @@ def test_ansible_role_moves_between_versions_with_and_without_apt(playbook):
             play(site, playbook, today)
             assert versions() == before
         edit(playbook, " --unit orders.service", "")
-        create = "weft acl token create --service-identity orders --format json"
-        made = site["s1"].run(f"{create} --token-file {KEYS}/management.token")
-        site["vm1"].write("orders.token", json.loads(made)["SecretID"])
-        site["vm1"].run("weft enable orders --port 9001 --unit orders.service --token-file orders.token")
         play(site, playbook, f"--limit vm1 -e weft_package={released_package(PREVIOUS_RELEASE)}")
         assert versions()[0].startswith(releases.PREVIOUS_RELEASE)
         eventually(lambda: site["vm2"].run("curl --fail 127.0.0.1:9002"), "a call", despite=AssertionError)

@@ -26,7 +26,6 @@ from weft_cli.supervisor.instance import Instance, Registration
 from weft_cli.supervisor.local_lock import holder_pid
 from weft_cli.supervisor.other_instances import has_instance_outside
 from weft_cli.supervisor.updates import Update, UpdateOutcome, send
-from weft_cli.upgrade_checks.discovery import check_hosts_of_rows
 
 MANAGEMENT = "5f0c2c0e-7d0b-4b55-9d6a-0c1f6f3f7a11"
 REGISTER = "/v1/agent/service/register"
@@ -446,15 +445,12 @@ def test_port_that_the_previous_release_has_named_outlives_its_hot_restart_and_a
     caller.command[: len(STARTED)] = [sys.executable, "-c", start]
     with caller.running():
         old = find(caller.view, "orders")
-        notes = check_hosts_of_rows(ApiClient(dev.http))
-        assert [note.name for note in notes if "old-cart" in note.text] == ["orders"]
         installed.unlink()
         installed.symlink_to(PROJECT)
         assert run(["unit", "reload", str(caller.state)]) == 0 and caller.first.wait(60) == 0
-        new = find(caller.view, "orders")
-        assert old != new and name_at(old) == name_at(new) == "orders"
+        assert name_at(old) == name_at(find(caller.view, "orders")) == "orders"
     with caller.running():
-        assert name_at(old) == name_at(new) == "orders"
+        assert name_at(old) == "orders"
 
 
 def test_rows_of_a_peer_lead_there(dev, web):

@@ -172,7 +172,7 @@ def test_an_upgrade_and_a_rollback_under_load_fail_no_call():
 
 
 @pytest.mark.long
-def test_an_upgrade_and_the_move_from_services_token_restart_no_application_and_fail_no_call():
+def test_an_upgrade_restarts_no_application_and_fails_no_call():
     """`web` calls `orders` at an agent, beside a server, and under `weft run`."""
 
     def serve():
@@ -188,14 +188,16 @@ def test_an_upgrade_and_the_move_from_services_token_restart_no_application_and_
         homes = mesh.back, first, caller
         orders = "orders --port 9001 --unit orders"
         units = {mesh.back: orders, first: orders, caller: "web --upstream orders=9002"}
-        mesh.share({"services.token": first.run(f"cat {KEYS}/services.token")})
+        for host in homes:
+            mesh.admit(host, "orders")
+        mesh.admit(caller, "web")
         mesh.weft("intention create web orders")
         for host in homes[:2]:
             mesh.start(host, "orders", APPLICATION)
-        run = "weft run --service orders --port 9001 --token-file services.token"
+        run = "weft run --service orders --port 9001"
         mesh.start(caller, "orders", f"{run} -- {APPLICATION}")
         for host, typed in units.items():
-            host.run(f"weft enable {typed} --token-file services.token")
+            host.run(f"weft enable {typed}")
         mesh.until(serve, "all instances serve")
         before = processes()
         with no_failed_call(caller):
@@ -208,22 +210,6 @@ def test_an_upgrade_and_the_move_from_services_token_restart_no_application_and_
                 vm.run("systemctl restart weft-agent")
             for host, typed in units.items():
                 host.run(f"systemctl reload weft-service@{typed.split()[0]}")
-            assert all(server.path(f"{KEYS}/services.token").exists() for server in mesh.servers)
-            mesh.doctor_names("services.token")
-
-            for host in homes:
-                mesh.admit(host, "orders")
-            mesh.admit(caller, "web")
-            for host, typed in units.items():
-                assert "restarting" not in host.run(f"weft enable {typed} 2>&1")
-            token = json.loads(mesh.weft("acl token read --token-file services.token --format json"))
-            mesh.weft(f"acl token delete {token['AccessorID']}")
-            mesh.until(
-                lambda: not any(server.path(f"{KEYS}/services.token").exists() for server in mesh.servers),
-                "gone",
-            )
-            for host in homes:
-                host.run("rm services.token")
 
             # A restart makes each of them tell the servers of its instances again.
             mesh.restart_server(first)
@@ -231,6 +217,5 @@ def test_an_upgrade_and_the_move_from_services_token_restart_no_application_and_
             for host in homes[:2]:
                 mesh.until(serve, "all instances serve")
                 host.run("systemctl restart weft-service@orders")
-            mesh.until(serve, "the units start without a token")
+            mesh.until(serve, "the units start by their stored secrets")
             assert processes() == before
-        assert not first.path(f"{KEYS}/services.token").exists()

@@ -74,7 +74,7 @@ def run_command(server: Process, line: str) -> None:
 def log_in(server: Process) -> None:
     server.ok("PUT", "/v1/acl/auth-method", {"Name": "ci", "Type": "jwt", "Config": JWT_METHOD})
     server.ok("PUT", "/v1/acl/binding-rule", {"AuthMethod": "ci", "BindType": "service", "BindName": "web"})
-    bearer = token({"sub": "ada", "iat": int(time.time()), "exp": time.time() + 3600})
+    bearer = token({"sub": "ada", "aud": "weft", "iat": int(time.time()), "exp": time.time() + 3600})
     write_private(server.folder / "ada.jwt", bearer.encode())
     run_command(server, "login --method ci --bearer-token-file ada.jwt")
 
@@ -199,6 +199,12 @@ def unit_files(server: Server, commit: str) -> Files:
     )
 
 
+def local_secret_files(server: Server) -> Files:
+    run_command(server, "machine add s1 kiosk")
+    run_command(server, "machine token kiosk --out kiosk.token")
+    return files_below(server.data, pattern="machine.key") | files_below(server.folder, pattern="kiosk.token")
+
+
 def client_files(server: Server) -> Files:
     write_private(server.folder / "east-ca.pem", self_signed_pem()[0])
     write_private(server.folder / "east.token", TOKEN.encode())
@@ -231,5 +237,6 @@ def cluster_files(folder: Path, commit: str) -> Files:
             **agent_files(cluster, server),
             **supervisor_files(server, access),
             **unit_files(server, commit),
+            **local_secret_files(server),
             **client_files(server),
         }

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.real_processes.released import FIFTH_RELEASE, PREVIOUS_RELEASE
+from tests.support.real_processes.released import PREVIOUS_RELEASE
 from tests.traffic.generator import against
 from tests.traffic.generator.comparison import Figures, losses
 from tests.traffic.generator.scene import SceneKind
@@ -23,8 +23,7 @@ def test_one_unlucky_scene_is_no_loss():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", [FIFTH_RELEASE, PREVIOUS_RELEASE])
-def test_generator_plays_every_kind_on_a_release(commit, tmp_path):
+def test_generator_plays_every_kind_on_the_previous_release(tmp_path):
     options = [f"--seeds={len(SceneKind)}", "--jobs=1"]
-    results = against.play_tree(against.tree_of(commit, tmp_path), options, tmp_path / "saved.json")
+    results = against.play_tree(against.tree_of(PREVIOUS_RELEASE, tmp_path), options, tmp_path / "saved.json")
     assert {figures.kind for figures in results.values()} == set(SceneKind)

@@ -2,7 +2,7 @@
 
 from typing import Annotated, NotRequired, TypedDict
 
-from . import CLI_ONLY, Json, Schema, Time
+from . import Json, Schema, Time
 from .marks import AS_SENT
 
 _Default = Annotated[str, "Always `default`."]
@@ -117,7 +117,6 @@ class Enforcement(TypedDict):
 
     Unconfirmed: list[UnconfirmedPlace]
     HasHidden: Annotated[bool, "A place that the token may not read has not confirmed."]
-    HasAgents: NotRequired[Annotated[bool, CLI_ONLY]]  # servers of 0.5.0 need seconds to name a silent agent
     Services: Annotated[list[str], "The services that were checked. To ask again, give these as `service`."]
     IsRegistered: Annotated[bool, "The servers still list the instance that `deregistered` names."]
     IsRunning: Annotated[bool, "That instance may have a proxy that runs, and holds a certificate."]

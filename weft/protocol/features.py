@@ -3,9 +3,6 @@
 One more value is `transparent.TRANSPARENT`, which is also a value of `Proxy.Mode`.
 """
 
-from collections.abc import Collection
-
-from .releases import is_too_old, release_of
 from .transparent import TRANSPARENT
 
 # What Weft's sidecar does, and Envoy and proxyless gRPC do not.
@@ -22,18 +19,6 @@ ADDRESSES = "addresses"  # its redirect catches the real addresses of instances;
 HEARTBEATS = "heartbeats"  # the server may send heartbeats between deltas
 SERVERS = "servers"  # the server may announce the servers' addresses between deltas
 
-# Every proxy has these. Servers of 0.5.0 withhold configuration from a proxy that does not name them, and its
-# command line looks for them in the API. They go when 0.5.0 is no longer the previous release.
-_READ_BY_0_5_0 = frozenset(
-    ("peering", "gateways", "ports", "filters", "buffering", "request-limit", "claims", "plaintext",
-     "clean-tunnels", "patches", "rule-patches")
-)  # fmt: skip
-
-SIDECAR_FEATURES = _READ_BY_0_5_0 | {TRANSPARENT, SHEDDING, METHOD_REPORTS, METRICS}
-XDS_FEATURES = _READ_BY_0_5_0 - {"gateways", "buffering"}
+SIDECAR_FEATURES = frozenset((TRANSPARENT, SHEDDING, METHOD_REPORTS, METRICS))
+XDS_FEATURES = frozenset[str]()
 """The features of an agent that subscribes for an xDS client."""
-
-
-def is_proxy_too_old(version: str, features: Collection[str]) -> bool:
-    """Whether the servers refuse this proxy. Early builds of 0.5.0 would ignore MutualTLSMode."""
-    return is_too_old(version) or (release_of(version) == "0.5.0" and "plaintext" not in features)

@@ -5,7 +5,7 @@ import re
 
 from .. import __version__
 
-PREVIOUS_RELEASE = "0.5.0"
+PREVIOUS_RELEASE = "0.6.0"
 
 _VERSION = re.compile(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})(?:\.dev(\d{1,20}))?")
 _SHOWN_CHARS_MAX = 64  # another process chooses the text of its version

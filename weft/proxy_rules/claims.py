@@ -9,5 +9,5 @@ Provider = pb.JwtRequirement.Provider
 
 
 def claims_of(provider: Provider) -> Sequence[Claim]:
-    """`all_claims` comes from servers of 0.5.0, and from the state files of releases up to that."""
+    """`all_claims` comes from the state files of releases up to 0.5.0."""
     return provider.all_claims or provider.claims

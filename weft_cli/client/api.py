@@ -42,7 +42,7 @@ TOKEN_FILE_VARIABLES = ("WEFT_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE")
 ROOT_VARIABLES = ("WEFT_CACERT", "CONSUL_CACERT")
 CLUSTER_VARIABLE = "WEFT_CLUSTER"
 DEFAULT_PORTS = {"http": 8500, "https": 8501}
-USER_AGENT = f"Weft/{__version__}"  # 0.5.0 cuts its answers for a client without one
+USER_AGENT = f"Weft/{__version__}"
 UNIX = "unix://"
 TIMEOUT_S = 30.0
 # How long to wait for a local registry to start, and the pause between attempts to connect.

@@ -188,4 +188,4 @@ def _ask(api: ApiClient, loss: Loss) -> _Report:
     remedies = [f"{remedy}{api.cluster_flag}" for row in places if (remedy := row.get("Remedy"))]
     if not remedies and (answer["HasHidden"] or any(row["Kind"] != "peer" for row in places)):
         remedies = [_ANY_REMEDY]
-    return _Report(rest, lines, bool(lines or answer.get("HasAgents")), remedies, answer["Peers"])
+    return _Report(rest, lines, bool(lines), remedies, answer["Peers"])

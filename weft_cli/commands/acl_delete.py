@@ -1,6 +1,5 @@
 """`weft acl token delete` in one cluster: deletes tokens, and revokes or keeps what they have obtained."""
 
-from http import HTTPStatus
 from shlex import quote
 from typing import Any
 
@@ -8,12 +7,10 @@ import click
 
 from weft.answers.acl import HeldToken, Holdings
 from weft.protocol import holders
-from weft.protocol.releases import PREVIOUS_RELEASE
 
-from ..client.api import ApiClient, ApiError, TooOld
+from ..client.api import ApiClient, TooOld
 from ..client.enforcement import Loss, confirm_enforced
 from ..client.holdings import Holder
-from ..client.servers import server_releases
 from ..client.shared_roles import affected_peers, confirm_revocation
 from ..doctor.finding import SHOWN_MAX, format_names
 from ..views import survivors
@@ -77,10 +74,7 @@ def _refuse_if_in_use(rows: list[HeldToken]) -> None:
 def _delete_token(api: ApiClient, row: HeldToken, revokes: bool) -> tuple[dict[str, Any], list[str]]:
     accessor = row["AccessorID"]
     path = f"/v1/acl/token/{accessor}"
-    if revokes:
-        api.write("DELETE", path, {"credentials": "revoke"})
-    else:
-        _delete_and_keep(api, path)
+    api.write("DELETE", path, {"credentials": "revoke" if revokes else "keep"})
     credentials = holders.from_headers(api.response_headers)
     if credentials is None:
         raise TooOld("the credentials of the deleted token")
@@ -101,22 +95,6 @@ def _delete_token(api: ApiClient, row: HeldToken, revokes: bool) -> tuple[dict[s
         lines.append(f"Credentials from before 0.2.0, whose tokens are not recorded: {unlinked}")
     shown = {"Credentials": total, "Holders": names, "Revoked": revokes, "UnlinkedCredentials": unlinked}
     return {"AccessorID": accessor, **shown, "Adopted": adopted}, lines
-
-
-def _delete_and_keep(api: ApiClient, path: str) -> None:
-    """0.5.0 refuses `keep`, and keeps without the parameter. Any newer server would revoke without it."""
-    try:
-        api.write("DELETE", path, {"credentials": "keep"})
-    except ApiError as refusal:
-        releases = server_releases(api) if refusal.status == HTTPStatus.BAD_REQUEST else set()
-        if PREVIOUS_RELEASE not in releases:
-            raise
-        if len(releases) > 1:
-            raise click.ClickException(
-                "--keep-credentials needs one release on all servers; finish the upgrade"
-            ) from None
-        api.write("DELETE", path)
-        say(f"warning: under {PREVIOUS_RELEASE}, `weft run` and Envoy stop without their token", err=True)
 
 
 def _warn_of_survivors(rows: list[HeldToken], holdings: Holdings, selection: str) -> None:

@@ -1,4 +1,4 @@
-"""`weft config check-upgrade`: names what this release will treat differently in a running mesh.
+"""`weft config check-upgrade`: names what stands in the way of this release in a running mesh.
 
 To find something more, add a function of `upgrade_checks` to `CHECKS`.
 """
@@ -10,7 +10,7 @@ import click
 from weft.protocol.releases import THIS_RELEASE
 
 from ..client.api import ApiClient, ApiError, api_options
-from ..upgrade_checks import access, discovery, entries, guards, logins, open_ports, tokens, versions
+from ..upgrade_checks import versions
 from ..upgrade_checks.finding import Finding
 from ..views.output import say, show_json, takes_format
 from ..views.progress import working
@@ -21,23 +21,6 @@ CHECKS: dict[str, Check] = {
     "agents": versions.check_agents,
     "proxies": versions.check_proxies,
     "peers": versions.check_peers,
-    "open ports": open_ports.check_open_ports,
-    "rewrites": guards.check_rewrites,
-    "denies": guards.check_denies,
-    "guards on ports": guards.check_port_guards,
-    "retries": guards.check_retries,
-    "denies behind fail-overs": guards.check_denied_failovers,
-    "config entries": entries.check_entries,
-    "folders": entries.check_folders,
-    "registrations": entries.check_registrations,
-    "callers by mesh discovery": discovery.check_hosts_of_rows,
-    "default tokens": access.check_default_tokens,
-    "token for all services": tokens.check_services_token,
-    "tokens that end": tokens.check_ending_tokens,
-    "intentions": access.check_intentions,
-    "auth methods": access.check_auth_methods,
-    "logins": logins.check_logins,
-    "JWT providers": logins.check_providers,
 }
 
 
@@ -46,13 +29,11 @@ CHECKS: dict[str, Check] = {
 @takes_format
 @working("Checking the upgrade")
 def check_upgrade(api: ApiClient, form: str) -> None:
-    """List what this release will treat differently.
+    """List what stands in the way of this release.
 
     Run it against the old servers before an upgrade, with a token that may read everything. It exits with 1
-    if a process is too old, a `weft run` would not start again, a new registration would be refused, calls
-    would be denied or retried differently, logins would be judged differently, or it could not check
-    everything. A line that begins with "note:" names what you must check yourself, and does not change the
-    exit code.
+    if a server, agent, proxy or peer is too old, or if it could not check everything. A line that begins with
+    "note:" names what you must check yourself, and does not change the exit code.
     """
     findings = list(_run(api, "servers", versions.check_servers))
     if any(finding.kind == "server" for finding in findings):  # older servers may lack the other routes

@@ -3,7 +3,7 @@
 import click
 
 from weft.answers.traffic import Proxies, ProxyStatus
-from weft.protocol.features import is_proxy_too_old
+from weft.protocol.releases import is_too_old
 
 from ..client import name_completion
 from ..client.api import ApiClient, api_options
@@ -73,7 +73,7 @@ def _version(row: ProxyStatus) -> str:
 def _show_problems(row: ProxyStatus) -> None:
     from registry.xds.contract import REFUSAL_REMEDY
 
-    if _is_xds(row) and row["Refused"] and not is_proxy_too_old(row["Version"], row.get("Features", ())):
+    if _is_xds(row) and row["Refused"] and not is_too_old(row["Version"]):
         say(f"{row['Instance']} has refused a resource: {REFUSAL_REMEDY}")
     for gap in row["Gaps"]:
         say(f"{row['Instance']}: {gap}")

@@ -15,7 +15,6 @@ from weft.kernel.codes import Code
 from weft.kernel.limits import CLOCK_SKEW_S
 from weft.kernel.timestamps import rfc3339
 from weft.protocol.check_outputs import code_of_check, is_expired
-from weft.protocol.features import is_proxy_too_old
 from weft.protocol.releases import is_too_old, too_old
 
 from ..client.rows import intention_source
@@ -189,7 +188,7 @@ def _node_of(row: ProxyStatus) -> str:
 def _proxy_finding(row: ProxyStatus, remedies: Remedies) -> Finding:
     node = _node_of(row)
     service = row["Service"]
-    if row["State"] == "refused" and is_proxy_too_old(row["Version"], row.get("Features", ())):
+    if row["State"] == "refused" and is_too_old(row["Version"]):
         return problem(f"{row['Refused']}; until then it gets no changes")
     if row["State"] == "refused":
         return problem(

@@ -10,13 +10,9 @@ from .finding import SHOWN_MAX, Finding, format_names, note, problem
 from .remedies import Remedies, run_doctor_on
 
 
-def services_token_finding(
-    accessor: str, held: Iterable[HeldToken], remedies: Remedies, *, can_move: bool
-) -> Finding:
-    """`held` is what the token has obtained. `can_move` means that the servers have lists for machines."""
+def services_token_finding(accessor: str, held: Iterable[HeldToken], remedies: Remedies) -> Finding:
+    """`held` is what the token has obtained."""
     text = f"the token {accessor} (services.token) lets each machine that has it act as any service"
-    if not can_move:
-        return note(f"{text}; finish the upgrade, and run doctor again")
     keys = (key for row in held for key in (*row["Credentials"], *row.get("Adopted", ())))
     nodes = sorted({key.split("/")[1] for key in keys if key.count("/") > 1} - {remedies.here})
     return problem(

@@ -12,12 +12,10 @@ from weft.answers.operator import CaConfiguration, Roots
 from weft.answers.traffic import Graph, Proxies
 from weft.kernel.codes import Code
 from weft.protocol.check_outputs import EXPOSED_FILTER
-from weft.protocol.releases import PREVIOUS_RELEASE
 
 from ..client.api import ApiClient, ApiError
 from ..client.holdings import PATH as HOLDINGS_PATH
 from ..client.holdings import Holder, fetch_holdings
-from ..client.servers import server_releases
 from ..client.services_token import fetch_services_tokens
 from . import calls, certificates, credentials, dead_ends, peers, troubles
 from . import checks as mesh
@@ -164,8 +162,7 @@ def run_mesh_checks(
 def _check_services_tokens(api: ApiClient, remedies: Remedies) -> Iterator[Finding]:
     for accessor in fetch_services_tokens(api):
         held = fetch_holdings(api, Holder(accessor, None, None))["Tokens"]
-        can_move = PREVIOUS_RELEASE not in server_releases(api)
-        yield credentials.services_token_finding(accessor, held, remedies, can_move=can_move)
+        yield credentials.services_token_finding(accessor, held, remedies)
 
 
 def _find_unknown_instances(client: QueryClient, node: str, services: Collection[str]) -> list[str]:

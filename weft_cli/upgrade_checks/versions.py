@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from weft.answers import Json
 from weft.answers.peering import Peering
 from weft.answers.traffic import Proxies
-from weft.protocol.features import is_proxy_too_old
 from weft.protocol.releases import PREVIOUS_RELEASE, is_too_old, too_old
 
 from ..client.api import ApiClient, ApiError
@@ -52,8 +51,8 @@ def check_proxies(api: ApiClient) -> Iterator[Finding]:
         name = proxy["Instance"]
         if proxy["State"] != "absent":
             is_sidecar = proxy["DataPlane"] == "weft"  # Envoy and gRPC get their rules from an agent
-            if is_sidecar and is_proxy_too_old(proxy["Version"], proxy["Features"]):
-                yield Finding("proxy", name, too_old(f"proxy {name}", proxy["Version"]))
+            if is_sidecar:
+                yield from _check_version("proxy", name, proxy["Version"])
         elif name.partition("/")[2] in running:
             text = f"cannot check proxy {name}: it is connected to no server, though its instance is healthy"
             yield Finding("unchecked", name, f"{text}; see: weft doctor")
@@ -93,11 +92,8 @@ def check_peers(api: ApiClient) -> Iterator[Finding]:
         link = peering["Link"]
         if peering["State"] in ("PENDING", "TERMINATED"):
             continue
-        if "Version" in link:
-            yield from _check_version("peer", name, link["Version"])
-        elif peering["State"] == "ACTIVE":
-            text = f"peer {name} does not tell its version; check that its servers run {PREVIOUS_RELEASE}"
-            yield Finding("peer", name, f"{text} or later, with `weft members` in that cluster", blocks=False)
+        if "Version" in link or peering["State"] == "ACTIVE":
+            yield from _check_version("peer", name, link.get("Version", ""))
         else:
             why = link["LastError"] or "it has not connected yet"
             yield Finding("unchecked", name, f"cannot check peer {name}: {why}")

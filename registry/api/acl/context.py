@@ -16,7 +16,7 @@ from ...identity.management import DEFAULT_TOKEN_HEADER, extract_token
 from ...identity.managers import loses_last_manager
 from ...replica.attempts import rely_on
 from ...replica.port import Result
-from ..http.cas import CAS, apply_cas
+from ..http.cas import apply_cas
 from ..http.errors import AclDisabled, NotFound
 from ..http.handling import Call
 
@@ -45,23 +45,21 @@ def not_found_error(kind: str) -> NotFound:
 async def store(call: Call, row: AclRow, mode: Mode) -> None:
     """Writes the object. With `?cas=`, it raises Changed unless that is the object's ModifyIndex."""
     kind = kind_of(row)
-    expected = keep_unchanged(call, kind, *ACL_TABLES[kind].key(row))
+    keep_unchanged(call, kind, *ACL_TABLES[kind].key(row))
     propose = call.parts.writer.propose if mode is Mode.CREATE else partial(_propose_keeping_manager, call)
-    await propose(lambda stamp: set_acl(stamp, [row], mode, expected))
+    await propose(lambda stamp: set_acl(stamp, [row], mode))
 
 
 async def remove(call: Call, **named: str) -> None:
     ((kind, key),) = named.items()
-    expected = keep_unchanged(call, kind, key)
-    await _propose_keeping_manager(call, lambda stamp: delete_acl(stamp, expected_index=expected, **named))
+    keep_unchanged(call, kind, key)
+    await _propose_keeping_manager(call, lambda stamp: delete_acl(stamp, **named))
 
 
-def keep_unchanged(call: Call, kind: str, key: str) -> int | None:
-    """Lets the write take effect only on the object as the handler has read it. Returns `?cas=`, which the
-    command must hold too, since it has no conditions beside a server of 0.5.0. Raises Changed."""
+def keep_unchanged(call: Call, kind: str, key: str) -> None:
+    """Lets the write take effect only on the object as the handler has read it. Raises Changed."""
     rely_on(ACL_TABLES[kind], key)
     apply_cas(call, kind.replace("_", " "), ACL_TABLES[kind], key)
-    return CAS.of(call.query)
 
 
 def has_configured_token(call: Call) -> bool:

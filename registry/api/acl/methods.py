@@ -1,17 +1,13 @@
 """`/v1/acl/auth-method*` and `/v1/acl/binding-rule*`."""
 
 from dataclasses import replace
-from functools import partial
 from typing import Annotated
 
 from weft.answers import acl as answers
 
 from ...catalog.acl_rules import Mode
-from ...catalog.cross_table.acl import delete_acl
-from ...catalog.cross_table.login_tokens import tokens_of_rule
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS, AuthMethod
 from ...catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
-from ...catalog.upgrade_gate import is_upgraded
 from ...identity.login_fields import check_audiences, check_bind_vars, check_claim_names, with_default_ttl
 from ...identity.login_warnings import login_warnings
 from ..http.declare import Routes
@@ -91,8 +87,6 @@ async def _set_method(call: Call, row: AuthMethod, old: AuthMethod | None) -> Re
     check_audiences(row, old)
     if row.has_default_ttl:
         row = with_default_ttl(row, old)
-    if not is_upgraded(latest_state(call)):  # 0.5.0 lacks the field, but obeys the lifetime
-        row = replace(row, has_default_ttl=False)
     await store(call, row, Mode.UPDATE if old else Mode.CREATE)
     reply = _method_reply(call, row.name)
     failures = await call.parts.server.provider_checks.warnings([row])
@@ -149,8 +143,6 @@ async def delete_rule(call: Call) -> Reply:
     if rule is None:
         raise NotFound("Cannot find binding rule to delete")
     await remove(call, binding_rule=rule.id)
-    for token in tokens_of_rule(latest_state(call), rule):  # the command leaves them beside a server of 0.5.0
-        await call.parts.writer.propose(partial(delete_acl, token=token.accessor_id))
     return call.json(True)
 
 

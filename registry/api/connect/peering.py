@@ -26,7 +26,6 @@ from ...catalog.tables.peerings import PEERINGS, Peering
 from ...catalog.tables.revocations import REVOCATIONS
 from ...catalog.tables.roots import active_root
 from ...catalog.tables.shared_roles import FORMER_EXPORTS, ROLE_EXPORTS, shares_roles
-from ...catalog.upgrade_gate import is_upgraded
 from ...errors import Conflict
 from ...mesh.exports import export_problems, exported_names
 from ...peering import joining, limits
@@ -205,7 +204,7 @@ async def delete(call: Call) -> Reply:
     Its imports and roots go with it.
     """
     state = call.parts.log.view()
-    command = DeletePeering(name=call.require_name(_NO_NAME), remembers_name=is_upgraded(state))
+    command = DeletePeering(name=call.require_name(_NO_NAME), remembers_name=True)
     apply_cas(call, "peering", PEER_LINKS, call.name)
     has_tokens = state[ROLE_EXPORTS].has_prefix((call.name,)) or (call.name,) in state[FORMER_EXPORTS]
     texts = offline_peer_warnings(state, [call.name] if has_tokens else [])

@@ -111,7 +111,6 @@ def delete_acl(
     role: str = "",
     auth_method: str = "",
     binding_rule: str = "",
-    expected_index: int | None = None,
 ) -> Command:
     """Deletes the one named row. The result is "deleted", or "" if the row did not exist."""
     command = new_command(stamp)
@@ -123,8 +122,6 @@ def delete_acl(
         "binding_rule": binding_rule,
     }
     command.delete_acl.CopyFrom(acl_pb2.DeleteAcl(**{kind: name for kind, name in names.items() if name}))
-    if expected_index is not None:
-        command.delete_acl.expected_index = expected_index
     return command
 
 

@@ -10,10 +10,10 @@ from ..columns import Layout
 from ..state import State
 from ..table import Single
 
-COMMAND_VERSION = 50
+COMMAND_VERSION = 51
 """The version of this release's commands."""
 
-PREVIOUS_VERSION = 49
+PREVIOUS_VERSION = 50
 """The version of the previous release's commands. No server below it may be a member."""
 
 

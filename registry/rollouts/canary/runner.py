@@ -27,7 +27,6 @@ from ...catalog.cross_table.entry_rules import modify_index
 from ...catalog.state import State
 from ...catalog.tables.config_entries import CONFIG_ENTRIES, ConfigEntry
 from ...catalog.tables.log_time import SKEW_MS, is_ahead
-from ...catalog.upgrade_gate import is_upgraded
 from ...config_entries.canary import ServiceCanary
 from ...config_entries.canary_splitter import check_start
 from ...config_entries.errors import InvalidEntry
@@ -163,8 +162,7 @@ class Canaries:
         """Fails if the canary or its splitter is no longer as in `state`."""
         row = state[CONFIG_ENTRIES].get((ServiceCanary.KIND, move.canary.name))
         assert row and isinstance(row.entry, ServiceCanary)
-        if is_upgraded(state):  # 0.5.0 knows no findings of a canary
-            move = with_findings(move, findings)
+        move = with_findings(move, findings)
         build = partial(transition_command, state=state, row=row, canary=row.entry, move=move)
         command = self._writer.build_command(build)
         result = await self._log.propose(command)

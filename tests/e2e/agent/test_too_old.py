@@ -9,7 +9,7 @@ from tests.support.real_processes.released import RELEASES, released_weft
 from tests.support.real_processes.servers import TOKEN, running_servers
 from tests.support.waiting import eventually
 
-REFUSAL = "agent old runs Weft 0.4.0.dev0, too old to run beside"
+REFUSAL = "agent old runs Weft 0.5.0.dev0, too old to run beside"
 
 
 def weft(process, *words, token=TOKEN):
@@ -63,4 +63,4 @@ def test_too_old_server_is_named_by_an_agent_and_by_check_upgrade(tmp_path):
             agent.start()
             eventually(lambda: "runs a Weft older than" in agent.said(), "the agent names the server")
             code, said = weft(agent, "config", "check-upgrade")
-            assert code == 1 and said.startswith("server s1 runs Weft 0.4.0.dev0, too old")
+            assert code == 1 and said.startswith("server s1 runs Weft 0.5.0.dev0, too old")

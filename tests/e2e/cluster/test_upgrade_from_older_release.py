@@ -20,16 +20,17 @@ from tests.e2e.cluster.upgrading import (
 from tests.support.forking import WEFT
 from tests.support.processes import Processes, free_port, listens
 from tests.support.real_processes.agents import joining_agent, when_known
-from tests.support.real_processes.released import EACH_RELEASE, FIFTH_RELEASE, released_weft
+from tests.support.real_processes.released import EACH_RELEASE, RELEASES, released_weft
 from tests.support.real_processes.sample_cluster_data import lost, may_read, store, stored, when_set_up
 from tests.support.real_processes.servers import running_servers
 from tests.support.waiting import HANG_S, eventually
+from weft.protocol.releases import PREVIOUS_RELEASE
 
 pytestmark = [pytest.mark.invariant("versions")]
 each_engine = pytest.mark.parametrize(
     "engine", ["raft", pytest.param("etcd", marks=pytest.mark.peer("etcd"))]
 )
-REMEDY = "upgrade it to 0.5.0 first"
+REMEDY = f"upgrade it to {PREVIOUS_RELEASE} first"
 
 
 def upgrade_all_at_once(cluster):
@@ -96,7 +97,7 @@ def test_stopped_agent_and_sidecar_of_a_release_start_as_todays_with_their_state
 
 @each_engine
 def test_server_exits_beside_servers_that_are_too_old_and_can_go_back(tmp_path, engine):
-    old = released_weft(tmp_path, FIFTH_RELEASE)
+    old = released_weft(tmp_path, RELEASES[-2])
     with three_servers(tmp_path, engine, old) as cluster:
         cluster.leader().ok("PUT", "/v1/kv/before", b"1")
         hasty = cluster.followers()[0]
@@ -118,7 +119,7 @@ def test_server_exits_beside_servers_that_are_too_old_and_can_go_back(tmp_path, 
 
 @pytest.mark.parametrize("arrival", ["joins", "returns"])
 def test_server_that_is_too_old_is_refused_by_todays_servers(tmp_path, arrival):
-    old = released_weft(tmp_path, FIFTH_RELEASE)
+    old = released_weft(tmp_path, RELEASES[-2])
     with three_servers(tmp_path, "raft", old if arrival == "returns" else WEFT) as cluster:
         if arrival == "returns":
             for server in cluster.servers:

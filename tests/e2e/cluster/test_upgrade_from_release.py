@@ -56,7 +56,7 @@ class MeshToUpgrade:
 
 
 def create_services_token(server: Server) -> dict:
-    """As `--init` of the previous release does."""
+    """As `--init` did up to 0.5.0."""
     made = {"Description": MADE_BY_INIT}
     server.ok("PUT", "/v1/acl/policy", {"Name": ANY_SERVICE, "Rules": ANY_SERVICE_RULES, **made})
     return server.ok("PUT", "/v1/acl/token", {"Policies": [{"Name": ANY_SERVICE}], **made})

@@ -1,10 +1,10 @@
-"""A peer of an early 0.3.0, the last release that its frames tell from the previous one."""
+"""A peer that runs the release before the previous one."""
 
 import pytest
 
 from tests.e2e.peering.small_cluster import WITHIN_S, SmallCluster
 from tests.support.forking import WEFT
-from tests.support.real_processes.released import RELEASES, THIRD_RELEASE, released_weft
+from tests.support.real_processes.released import RELEASES, released_weft
 from tests.support.waiting import eventually
 from weft.protocol.releases import too_old
 
@@ -15,7 +15,7 @@ def test_too_old_peer_is_refused_until_its_upgrade(tmp_path, dialler):
     new = SmallCluster(tmp_path, "new", "old")
     dialling, inviting = (old, new) if dialler == "old" else (new, old)
     with old.processes, new.processes:
-        old.start(released_weft(tmp_path, THIRD_RELEASE))
+        old.start(released_weft(tmp_path, RELEASES[-2]))
         new.start(WEFT)
         token = inviting.api.ok("POST", "/v1/peering/token", {"PeerName": inviting.peer})
         request = {"PeerName": dialling.peer, "PeeringToken": token["PeeringToken"]}

@@ -17,7 +17,7 @@ from registry.catalog.tables.nodes import NODES
 from registry.catalog.tables.registrants import REGISTRANTS
 from registry.catalog.tables.services import SERVICES
 from registry.errors import NoServers
-from registry.identity import machine_access, server_access
+from registry.identity import machine_access
 from registry.identity.credentials import authenticate
 from registry.identity.errors import Unauthenticated
 from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, guarded_registry
@@ -329,17 +329,6 @@ async def test_listed_instance_belongs_to_its_machine(site):
     await site.forget_tokens()
     assert site.accepts(credential)
     assert not await site.reports(token["SecretID"], "warn")
-
-
-async def test_instance_from_before_the_upgrade_gets_its_registrant(site, monkeypatch):
-    token = await site.person()
-    with monkeypatch.context() as patch:
-        patch.setattr(server_access, "is_upgraded", lambda _: False)
-        await site.deploy(token["SecretID"])
-        await site.sync()
-    assert await site.reports(token["SecretID"])
-    await site.end(token)
-    assert await site.reports(token["SecretID"], "warn")
 
 
 @at_agent

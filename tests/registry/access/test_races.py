@@ -16,11 +16,11 @@ from unittest.mock import patch
 
 import pytest
 
-from registry.catalog import apply, upgrade_gate
-from registry.catalog.tables.cluster_version import PREVIOUS_VERSION
-from registry.replica import attempts, writer
+from registry.catalog import apply
+from registry.replica import attempts
 from registry.replica.audit_context import AUDIT_TRAIL
 from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, guarded_registry
+from tests.support.control_plane.mixed_versions import beside_previous_release
 from tests.support.identity.tokens import public_pem, token
 
 SEEDS = 3
@@ -311,23 +311,8 @@ async def test_write_gives_up_when_it_is_overtaken_again_and_again(monkeypatch: 
     assert not any('"Key"' in row for row in left)
 
 
-async def test_no_condition_enters_the_log_beside_the_previous_release(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async with guarded_registry() as api:
-        log = api.client.registry.log
-        propose = log.propose
-        had_conditions = []
-
-        async def propose_beside_old(command: Any) -> Any:
-            had_conditions.append(bool(command.conditions))
-            assert upgrade_gate.fit_to_servers(command, log.view(), {"old": PREVIOUS_VERSION})
-            assert not command.conditions
-            return await propose(command)
-
-        world = await make_world(api)
-        monkeypatch.setattr(writer, "is_upgraded", lambda _: False)
-        with patch.object(log, "propose", propose_beside_old):
-            names = ("write a key", "deny", "allow as read", "strip a token", "describe a token as read")
-            assert [await WRITES[name].send(api, world) for name in names] == [200, 200, 409, 200, 409]
-    assert any(had_conditions)
+@pytest.mark.invariant("versions")
+async def test_races_end_in_order_while_versions_are_mixed(monkeypatch: pytest.MonkeyPatch) -> None:
+    beside_previous_release(monkeypatch)
+    pairs = [("describe a token as read", "strip a token"), ("make a token", "delete the writer's token")]
+    await check_races(pairs)

@@ -11,7 +11,7 @@ from registry.agent_sync.cluster_guard import ClusterGuard
 from tests.support.control_plane.registry import running_registry
 from weft import __version__
 from weft.kernel.outgoing.sessions import open_session
-from weft.protocol.releases import too_old
+from weft.protocol.releases import PREVIOUS_RELEASE, too_old
 
 CLUSTER = "/v1/join/cluster"
 
@@ -22,8 +22,7 @@ CLUSTER = "/v1/join/cluster"
         ({}, [too_old("server s1")]),
         ({CLUSTER: "{}"}, [too_old("server s1")]),
         ({CLUSTER: '{"version": "0.4.0"}'}, [too_old("server s1", "0.4.0")]),
-        ({CLUSTER: "{}", "/v1/mesh/enforcement": ""}, []),
-        ({CLUSTER: '{"version": "0.6.0"}'}, []),
+        ({CLUSTER: f'{{"version": "{PREVIOUS_RELEASE}"}}'}, []),
     ],
 )
 async def test_too_old_server_is_logged_once(monkeypatch, routes, errors):

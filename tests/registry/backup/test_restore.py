@@ -23,10 +23,8 @@ from registry.catalog.cross_table.cluster_secrets import set_secrets
 from registry.catalog.state import State
 from registry.catalog.tables.acl_tokens import TOKENS, bootstrap_acl
 from registry.catalog.tables.cluster_secrets import SECRETS
-from registry.catalog.tables.cluster_version import PREVIOUS_VERSION
 from registry.catalog.tables.revocations import REVOCATIONS
 from registry.catalog.tables.services import SERVICES
-from registry.catalog.upgrade_gate import fit_to_servers
 from registry.cluster.servers import find_server
 from registry.identity.server_proof import ServerProof
 from registry.local_services.definitions import DefinitionPaths
@@ -36,7 +34,6 @@ from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, bootst
 from tests.support.control_plane.catalog import MemoryCatalog, stamp
 from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
-from weft.pb.catalog.v1.command_pb2 import Command
 from weft.protocol.server_tokens import MADE_BY_INIT
 from weft_cli.commands.snapshot import LOST_SHOWN
 from weft_cli.program import run
@@ -410,30 +407,6 @@ async def test_restore_that_leaves_no_lasting_manager_is_refused() -> None:
         assert "no lasting token" in (await guarded.call("PUT", SNAPSHOT, archive, brief))[1]
         await guarded.told("PUT", SNAPSHOT, archive, lasting)
         assert await guarded.told("GET", "/v1/acl/tokens", None, lasting)
-
-
-@pytest.mark.invariant("versions")
-async def test_beside_the_previous_release_a_restore_revives_nothing_unasked(
-    new: Guarded, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    log = new.client.registry.log
-    leaked = await new.token("")
-    archive = await archive_of(new.client)
-    propose = log.propose
-
-    async def beside_old_server(command: Command) -> object:
-        if command.HasField("restore"):
-            fit_to_servers(command, log.view(), {"old": PREVIOUS_VERSION})
-        return await propose(command)
-
-    monkeypatch.setattr("registry.backup.restore.is_upgraded", lambda _state: False)
-    monkeypatch.setattr(log, "propose", beside_old_server)
-    assert await restore(new, archive) == (200, "")
-    await new.told("DELETE", f"/v1/acl/token/{leaked['AccessorID']}")
-    status, text = await restore(new, archive, "?accept-widening")
-    assert (status, leaked["AccessorID"] in text, await works(new, leaked)) == (400, True, False)
-    assert await restore(new, archive, "?revive-secrets") == (200, "")
-    assert await works(new, leaked)
 
 
 async def test_restore_into_new_cluster_warns_generically_about_revoked_secrets(

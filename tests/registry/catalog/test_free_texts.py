@@ -5,12 +5,10 @@ from dataclasses import replace
 import pytest
 
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.free_texts import drop_free_texts, free_text_in
 from registry.catalog.health import read_service_nodes
-from registry.catalog.tables.cluster_version import COMMAND_VERSION, PREVIOUS_VERSION
+from registry.catalog.old_logs import Since
 from registry.catalog.tables.services import MESH_GATEWAY, SERVICES, Service, TaggedAddress
-from registry.catalog.upgrade_gate import fit_to_servers
-from registry.errors import InvalidCommand, ServerTooOld
+from registry.errors import InvalidCommand
 from registry.local_services.check_definition import CheckDefinitionBody, to_check_spec
 from registry.mesh.endpoints import build_endpoints
 from tests.support.control_plane.catalog import MemoryCatalog, node, stamp
@@ -29,12 +27,10 @@ FREE = [
 
 @pytest.mark.invariant("versions")
 @pytest.mark.parametrize(("on", "row"), FREE)
-def test_free_text_is_stored_but_not_by_an_old_command_or_beside_an_old_server(on, row):
+def test_free_text_is_stored_but_not_by_an_old_command(on, row):
     catalog = MemoryCatalog.set_up()
     command = register(stamp(), on, [row])
-    with pytest.raises(ServerTooOld):
-        fit_to_servers(command, catalog.state, {"a": COMMAND_VERSION, "b": PREVIOUS_VERSION})
-    command.version = PREVIOUS_VERSION
+    command.version = Since.FREE_TEXTS - 1
     with pytest.raises(InvalidCommand):
         catalog.do(command)
     catalog.do(register(stamp(), on, [row]))
@@ -69,10 +65,3 @@ def test_check_with_several_targets_probes_the_one_that_consul_does():
         read(CheckDefinitionBody, {"GRPC": "a:1", "TCP": "a:2", "Shell": "sh", "Interval": "1s"})
     )
     assert (check.type, check.definition.tcp, check.definition.grpc) == ("tcp", "a:2", "")
-
-
-@pytest.mark.parametrize(("on", "row"), FREE)
-def test_old_peer_gets_rows_that_it_accepts(on, row):
-    rows = register(stamp(), on, [row]).register
-    drop_free_texts(rows.node, rows.services[0])
-    assert free_text_in(rows.node) == free_text_in(rows.services[0]) == ""

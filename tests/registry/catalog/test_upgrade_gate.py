@@ -5,13 +5,11 @@ from dataclasses import replace
 import pytest
 
 from registry.catalog import snapshot, upgrade_gate
-from registry.catalog.cross_table.acl import set_acl
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.cross_table.entry_sets import apply_entries
 from registry.catalog.cross_table.registrations import deregister_node, register
 from registry.catalog.restore import digest_of, restore_part
 from registry.catalog.state import State
-from registry.catalog.tables.acl_auth_methods import AuthMethod
 from registry.catalog.tables.checks import Check
 from registry.catalog.tables.cluster import init_cluster
 from registry.catalog.tables.cluster_version import (
@@ -28,7 +26,6 @@ from registry.config_entries.schema import fields_of
 from registry.config_entries.service_defaults import UpstreamConfig
 from registry.errors import InvalidCommand, LogCorrupt, ServerTooOld
 from tests.samples.logs import log_names, read_log
-from tests.sidecar.gateways.jwt_rules import PROVIDER
 from tests.support.control_plane.catalog import CLUSTER, MemoryCatalog, intention, node, server, stamp
 from tools.terms import all_terms
 from weft.pb.catalog.v1.change_pb2 import ApplyEntries, EntryWrite
@@ -45,7 +42,6 @@ RESOLVER = {
 }
 BODY = encode_entry(entry_from_json(RESOLVER))
 PERMISSIONS = b'[{"Action":"allow","HTTP":{"PathPrefix":"/"}}]'
-ANY_METHOD = AuthMethod("m", "jwt", config_json=b'{"boundAudiences": ["*"]}')
 
 
 def entry():
@@ -96,13 +92,6 @@ def test_write_with_a_term_that_the_previous_release_lacks_waits_for_the_last_se
     assert command.version == COMMAND_VERSION
 
 
-def test_any_audience_waits_for_the_last_server_which_would_take_it_for_a_name():
-    provider = encode_entry(entry_from_json(PROVIDER))
-    for command in set_acl(stamp(), [ANY_METHOD]), set_config_entry(stamp(), provider):
-        with pytest.raises(ServerTooOld, match=r"^Audiences\.\* needs"):
-            fit_to_servers(command, State(), MIXED)
-
-
 def test_refusal_names_the_nodes_that_are_behind_or_unknown(monkeypatch):
     world = MemoryCatalog()
     world.do(register(stamp(), node(), [server("b", PREVIOUS_VERSION)]))
@@ -143,7 +132,7 @@ def test_first_command_of_this_release_raises_the_version_for_good():
     world = MemoryCatalog()
     world.do(previous(set_kv(stamp(), "a")))
     assert not is_upgraded(world.state)
-    assert "cluster_version" not in snapshot.count_rows(snapshot.encode(world.state))
+    assert snapshot.decode(snapshot.encode(world.state), newest=PREVIOUS_VERSION)
     # A server of the previous release halts at a refused command too.
     assert world.attempt(deregister_node(stamp(), "missing")).answer.code
     world.do(previous(set_kv(stamp(), "b")))

@@ -8,7 +8,6 @@ from registry.observe import aggregator
 from tests.registry.api.mesh.reporting import ReportingSidecars, by, follower_of, pick, to, told
 from tests.support.control_plane.registry import running_registry
 from tests.support.control_plane.tallies import latencies
-from weft.pb.server.v1.server_pb2 import ReportRequest
 
 
 @pytest.fixture
@@ -31,7 +30,7 @@ async def test_judged_edge_keeps_the_second_of_its_latencies(mesh, monkeypatch, 
     assert (latest.ended, latest.count_slower_than(1)) == (10, slow_calls)
 
 
-@pytest.mark.parametrize("full", ["edges", "instances", "follower's edges", "follower's instances", "0.5.0"])
+@pytest.mark.parametrize("full", ["edges", "instances", "follower's edges", "follower's instances"])
 async def test_time_with_dropped_reports_is_a_gap_and_not_healthy(mesh, monkeypatch, full):
     follower = follower_of(mesh)[0] if "follower" in full else None
     callers = [await mesh.sidecar("web", f"web-{number}", follower) for number in range(2)]
@@ -42,12 +41,10 @@ async def test_time_with_dropped_reports_is_a_gap_and_not_healthy(mesh, monkeypa
     await mesh.runs(20)
     if follower:
         monkeypatch.setattr(aggregator, "UNSENT_MAX", 1)
-    elif full != "0.5.0":
+    else:
         monkeypatch.setattr(window, "TALLIES_MAX", 1)
     for _ in range(10):
         await mesh.runs(1, *reports)
-        if full == "0.5.0":
-            mesh.aggregator.on_follower_report(ReportRequest(left_out=9))
     await mesh.runs(1)
     live = await mesh.get("graph?window=10s")
     assert live["Incomplete"]

@@ -4,30 +4,26 @@ import asyncio
 
 import pytest
 
-from registry.peering import limits, links
-from registry.peering.inbox import Inbox
+from registry.peering import limits, links, session
+from registry.peering.admission import check_version
 from tests.support.control_plane.peering import accept, active, export, imports, invite, join, shown
 from weft import __version__
 from weft.pb.peering.v1.peering_pb2 import Versions
-from weft.protocol.releases import too_old
+from weft.protocol.releases import PREVIOUS_RELEASE, too_old
 
 
 def name_version(patch, version):
-    patch.setattr(links, "supported_versions", lambda: Versions(oldest=1, newest=1, weft=version))
+    patch.setattr(links, "supported_versions", lambda: Versions(weft=version))
 
 
-def omit_roles(patch, peer):
-    """The cluster that calls its peer `peer` behaves like an early 0.3.0."""
-    inventory = Inbox.inventory
+def name_no_version(patch, peer):
+    """The cluster that calls its peer `peer` behaves like 0.5.0."""
 
-    def without_roles(inbox, state):
-        held = yield from inventory(inbox, state)
-        if inbox._peering.name == peer:
-            held.ClearField("accepts_roles")
-        return held
+    def check(name, _version):
+        if name != peer:
+            check_version(name, "")
 
-    name_version(patch, "")
-    patch.setattr(Inbox, "inventory", without_roles)
+    patch.setattr(session, "check_version", check)
 
 
 @pytest.mark.parametrize("old", ["east", "west"])
@@ -38,7 +34,7 @@ async def test_too_old_peer_fails_without_a_write_per_dial_and_recovers(east, we
     await today.register({"Name": "web"})
     await export(today, old, "web")
     with monkeypatch.context() as patch:
-        omit_roles(patch, name)
+        name_no_version(patch, name)
         assert (await accept(east, await invite(west)))[0] == 200
         await shown(today, old, "FAILING", too_old(f"peer {old}"))
         await shown(older, name, "FAILING", too_old(f"peer {old}"))
@@ -49,14 +45,15 @@ async def test_too_old_peer_fails_without_a_write_per_dial_and_recovers(east, we
     assert (await shown(today, old, "ACTIVE"))["Link"]["Version"] == __version__
 
 
-async def test_peer_that_names_an_older_version_is_refused(east, west, monkeypatch):
-    name_version(monkeypatch, "0.4.0")
+@pytest.mark.parametrize("version", ["", "0.5.0"])
+async def test_peer_that_names_an_older_version_or_none_is_refused(east, west, monkeypatch, version):
+    name_version(monkeypatch, version)
     assert (await accept(east, await invite(west)))[0] == 200
-    await shown(west, "east", "FAILING", "runs Weft 0.4.0, too old")
+    await shown(west, "east", "FAILING", too_old("peer east", version))
 
 
-@pytest.mark.parametrize("version", ["", "0.5.0.dev0", "7.0.0"])
+@pytest.mark.parametrize("version", [f"{PREVIOUS_RELEASE}.dev0", "7.0.0"])
 async def test_previous_release_and_later_ones_are_admitted(east, west, monkeypatch, version):
     name_version(monkeypatch, version)
     await join(east, west)
-    assert (await shown(east, "west", "ACTIVE"))["Link"].get("Version", "") == version
+    assert (await shown(east, "west", "ACTIVE"))["Link"]["Version"] == version

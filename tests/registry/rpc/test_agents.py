@@ -32,7 +32,7 @@ from tests.support.protocols.grpc_eof import EOF
 from tests.support.waiting import until
 from weft.identity.spiffe import AgentId
 from weft.pb.agent.v1 import agent_pb2 as pb
-from weft.protocol.releases import too_old
+from weft.protocol.releases import PREVIOUS_RELEASE, too_old
 
 pytestmark = pytest.mark.usefixtures("short_rounds")
 
@@ -370,4 +370,4 @@ async def test_too_old_agent_gets_no_lease_but_stays_a_member(client: Client, me
                 assert refusal.value.details() == too_old("agent vm-1", version)
         assert [row["node"] for row in logs if "too old" in row["event"]] == ["vm-1"]
         assert (await stub.Renew(pb.RenewRequest(csr_der=csr()))).certificate.chain_der
-        assert (await stub.Lease(iter([hello(version="0.5.0.dev0")])).read()).keepalive_ms
+        assert (await stub.Lease(iter([hello(version=f"{PREVIOUS_RELEASE}.dev0")])).read()).keepalive_ms

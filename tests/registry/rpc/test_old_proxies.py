@@ -10,7 +10,7 @@ from tests.support.control_plane.mesh_streams import ORDERS, Sidecar, csr, proxy
 from tests.support.control_plane.registry import mesh
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.features import SIDECAR_FEATURES, XDS_FEATURES
-from weft.protocol.releases import too_old
+from weft.protocol.releases import PREVIOUS_RELEASE, too_old
 
 pytestmark = pytest.mark.invariant("versions")
 
@@ -44,26 +44,24 @@ async def listed(client):
     return [(row["State"], row["Version"], row["Refused"]) for row in rows]
 
 
-@pytest.mark.parametrize("version", ["", "0.1.0", "0.4.0.dev0", "0.4.9"])
+@pytest.mark.parametrize("version", ["", "0.1.0", "0.5.0.dev0", "0.5.9"])
 async def test_older_proxy_is_refused_and_listed_with_the_line(client, subscribe, version):
     line = too_old(f"proxy {KEY}", version)
     assert await refusal(await subscribe(version)) == line
     assert await listed(client) == [("refused", version, line)]
 
 
-@pytest.mark.parametrize("version", ["0.5.0", "0.5.0.dev0", "0.5.0.dev20270105120000+g87946284", "0.7.0"])
+@pytest.mark.parametrize(
+    "version", [PREVIOUS_RELEASE, f"{PREVIOUS_RELEASE}.dev20270105120000+g1a2b3c4d", "7.0.0"]
+)
 async def test_previous_and_later_releases_are_served(subscribe, version):
     assert (await (await subscribe(version)).delta()).upserts
-
-
-async def test_early_build_of_the_previous_release_is_refused_if_it_would_ignore_a_rule(subscribe):
-    assert await refusal(await subscribe("0.5.0.dev1", SIDECAR_FEATURES - {"plaintext"}))
 
 
 async def test_xds_client_is_judged_by_its_agents_version(subscribe):
     old = await subscribe("0.4.0", XDS_FEATURES, data_plane=ANCIENT_ENVOY)
     assert await refusal(old) == f"the agent of {LINE}"
-    assert (await (await subscribe("0.5.0", XDS_FEATURES, data_plane=ANCIENT_ENVOY)).delta()).upserts
+    assert (await (await subscribe(PREVIOUS_RELEASE, XDS_FEATURES, data_plane=ANCIENT_ENVOY)).delta()).upserts
 
 
 async def test_refusal_is_logged_once_for_all_retries(subscribe):
@@ -90,9 +88,9 @@ async def test_refused_proxy_stays_unconfirmed_after_the_server_has_forgotten_it
 
 async def test_refusal_ends_with_an_upgrade(client, subscribe):
     await refusal(await subscribe("0.4.0"))
-    upgraded = await subscribe("0.5.0")
+    upgraded = await subscribe(PREVIOUS_RELEASE)
     await upgraded.delta()
-    assert [row[1:] for row in await listed(client)] == [("0.5.0", "")]
+    assert [row[1:] for row in await listed(client)] == [(PREVIOUS_RELEASE, "")]
     assert not client.registry.proxies.too_old
 
 
@@ -108,9 +106,3 @@ def test_proxy_that_several_servers_refuse_is_listed_once_and_a_stream_wins():
     served = ConnectedProxy("s3", ProxyStatus(KEY, "", "0.4.0", 0))
     assert len(tracking._without_repeated_refusals(refusals)) == 1
     assert tracking._without_repeated_refusals([*refusals, served]) == [served]
-
-
-def test_proxies_name_every_feature_that_the_previous_releases_servers_read():
-    for_all = {"peering", "ports", "filters", "request-limit", "claims", "plaintext", "clean-tunnels"}
-    assert {*for_all, "patches", "rule-patches"} == XDS_FEATURES
-    assert {"gateways", "buffering", *XDS_FEATURES} < SIDECAR_FEATURES

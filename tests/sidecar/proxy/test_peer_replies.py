@@ -6,7 +6,7 @@ from sidecar.h2.block import NO_EXTRA, Block, Head, Kind
 from sidecar.h2.fields import response_head
 from sidecar.policy.local_replies import LOCAL_REPLIES
 from sidecar.proxy.exchange import Exchange, Plan, _local_reply_fields
-from sidecar.proxy.peer_replies import RELAYED, attribute_error
+from sidecar.proxy.peer_replies import attribute_error
 from sidecar.telemetry.stats import Direction, Telemetry
 
 
@@ -26,10 +26,3 @@ def test_local_reply_reason_is_recorded_only_on_hop_that_produced_it(grpc):
         assert attribute_error(caller, reply, from_sidecar=True) is reply
         attribute_error(outer, attribute_error(inbound, reply, from_sidecar=False), from_sidecar=True)
         assert (caller.reason, inbound.reason, outer.reason) == (how.reason, "", "")
-
-
-def test_error_that_repeats_only_a_local_replys_message_is_marked_as_relayed():
-    fields = (b":status", b"200"), (b"grpc-status", b"7"), (b"grpc-message", b"weft: denied by intention")
-    error = Block(response_head(fields), NO_EXTRA)
-    marked = attribute_error(exchange(Direction.INBOUND, grpc=True), error, from_sidecar=False)
-    assert marked.extra.value(RELAYED) == b"1"  # a caller of 0.5.0 goes by the message

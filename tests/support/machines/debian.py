@@ -32,6 +32,14 @@ sed -i '/^__version__ = /s/"$/.next"/' usr/lib/weft/lib/*/site-packages/weft/__i
 sed -i 's/+standalone/.next&/' DEBIAN/control DEBIAN/postinst
 dpkg-deb -Znone --build . ../weft.deb >/dev/null
 """
+_BUILD_RELEASE = """
+import pathlib, sys
+from release import deb, standalone, wheels
+folder = pathlib.Path(sys.argv[1])
+wheel = wheels.build(folder)
+standalone.build(wheel, folder / "home")
+deb.build(wheel, folder / "home")
+"""
 _PACK = 'tar -C "$1" --transform "s,^[.],weft-$2,S" -cf - . | gzip -1 > weft.tgz'
 
 
@@ -161,12 +169,13 @@ def _pack(home: Path, version: str, folder: Path) -> None:
 
 
 def released_package(commit: str) -> Path:
-    """Built by that release's own code, for Debian's Python."""
+    """Built by that release's own code."""
 
     def build(folder: Path) -> None:
         folder.mkdir()
-        code = "from release import deb, wheels; deb.build(wheels.build(deb.PROJECT.parent, is_plain=True))"
-        subprocess.run([_debians_python(), "-c", code], cwd=released_source(folder, commit, ()), check=True)
+        source = released_source(folder, commit, ())
+        subprocess.run([sys.executable, "-c", _BUILD_RELEASE, folder], cwd=source, check=True)
+        shutil.rmtree(folder / "home")
 
     return next(cached("package", commit, build).glob("*.deb"))
 
@@ -176,7 +185,6 @@ def with_weft(base: Path) -> Path:
 
 
 def with_release(base: Path, commit: str) -> Path:
-    """`base` must have Debian 12."""
     return cached("release", (base.name, commit), lambda it: _install(base, released_package(commit), it))
 
 

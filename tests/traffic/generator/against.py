@@ -24,8 +24,6 @@ SCENES_MIN = 8
 SUSPECT_DEVIATIONS = 1.5
 CONFIRMING_FACTOR = 2  # times as many seeds
 FRESH_SEEDS = 10**6, 10**9  # far from those that tests and tuning use
-# The helpers that the generator imports, and that lie directly in tests/support in 0.4.0.
-MOVED_HELPERS = "data_plane/proxy_engines.py", "plugins/own_network.py", "protocols/wire.py"
 
 
 def tree_of(commit: str, folder: Path) -> Path:
@@ -33,11 +31,6 @@ def tree_of(commit: str, folder: Path) -> Path:
     tree = released_source(folder, commit, (*ROOTS, "tests"))
     shutil.rmtree(tree / GENERATOR, ignore_errors=True)
     shutil.copytree(PROJECT / GENERATOR, tree / GENERATOR)
-    for name in MOVED_HELPERS:
-        helper = tree / "tests/support" / name
-        if not helper.exists():
-            helper.parent.mkdir(exist_ok=True)
-            helper.write_text(f"from tests.support.{helper.stem} import *\n")
     return tree
 
 

@@ -1,12 +1,10 @@
 """A command that takes access away names the places that have not confirmed it."""
 
 import asyncio
-import itertools
 import json
 import re
 import shlex
 from contextlib import asynccontextmanager
-from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
@@ -23,7 +21,6 @@ from tests.support.waiting import until
 from tests.weft_cli.fake_api import ENFORCED
 from weft.identity.credential import Credential
 from weft.kernel.aio import Tasks
-from weft.kernel.troubles import Trouble
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.supervised import APPLICATION_CHECK
 from weft_cli.client import enforcement
@@ -150,16 +147,6 @@ async def test_silence_is_named_and_does_not_undo_the_deny(weft, monkeypatch):
             code, lines = await weft(client, DENY)
             assert (code, len(lines), "proxy dc1/n1/orders" in lines[0]) == (6, 1, True)
         assert [it["Action"] for it in await client.get("/v1/connect/intentions")] == ["deny"]
-
-
-def test_a_proxy_confirms_nothing_while_its_disk_hangs():
-    status = ProxyStatus("dc1/n1/orders", "orders", "", 0)
-    status.on_current(3)
-    status.set_troubles((Trouble("disk", "hung", "/var/lib/weft-service/orders"),))
-    status.on_current(7)
-    assert status.confirmed_index == 3
-    status.set_troubles(())
-    assert status.confirmed_index == 7
 
 
 async def test_a_proxy_confirms_only_once_the_rules_are_on_its_disk(weft, monkeypatch):
@@ -352,22 +339,6 @@ def test_deregistration_says_that_it_cannot_tell_whether_weft_run_will_undo_it(f
     fake.answers(ENFORCED, "/v1/mesh/enforcement")
     assert run(["services", "deregister", "web", "--require-enforced"]) == 1
     assert "cannot tell whether `weft run`" in capsys.readouterr().err
-
-
-def test_a_required_confirmation_waits_for_an_agent_to_show_as_cut_off(fake, capsys, monkeypatch):
-    lost = {"Kind": "agent", "Name": "vm", "Reason": "it is cut off"}
-    readings = itertools.count()
-    clock = SimpleNamespace(
-        monotonic=lambda: next(readings),
-        sleep=lambda _: fake.answers(ENFORCED | {"Unconfirmed": [lost]}, "/v1/mesh/enforcement"),
-    )
-    monkeypatch.setattr(enforcement, "time", clock)
-    monkeypatch.setattr(enforcement, "REQUIRED_WAIT_S", 3)
-    fake.answers({"ID": "1", "Name": "team", "ModifyIndex": 7}, "/v1/acl/policy/name/team")
-    fake.answers([])
-    fake.answers(ENFORCED | {"HasAgents": True}, "/v1/mesh/enforcement")
-    assert run(["acl", "policy", "delete", "team"]) == 6
-    assert "not confirmed by agent vm" in capsys.readouterr().err
 
 
 def test_a_long_list_is_cut(fake, capsys):

@@ -2,9 +2,10 @@
 
 import pytest
 
+from weft.protocol.releases import PREVIOUS_RELEASE
 from weft_cli.program import run
 
-WAY = "upgrade the servers, and any agent between (to 0.5.0 first, if they are older)"
+WAY = f"upgrade the servers, and any agent between (to {PREVIOUS_RELEASE} first, if they are older)"
 
 
 def members(version):
@@ -44,6 +45,6 @@ def test_missing_field_is_blamed_on_a_server_that_is_too_old(fake, capsys):
 
 def test_missing_field_is_a_bug_beside_the_previous_release(fake):
     fake.answers({})
-    fake.answers(members("0.5.0.dev0"), "/v1/agent/members")
+    fake.answers(members(f"{PREVIOUS_RELEASE}.dev0"), "/v1/agent/members")
     with pytest.raises(KeyError):
         run(["top", "--once"])

@@ -3,9 +3,6 @@
 import pytest
 
 from tests.weft_cli.commands.auth_method import MANAGEMENT, guarded
-from weft.protocol import holders
-from weft_cli.client.api import ApiClient, ApiError
-from weft_cli.commands import acl_delete
 from weft_cli.program import run
 
 __all__ = ["guarded"]
@@ -75,25 +72,3 @@ def test_everything_names_the_instance_that_belongs_to_its_machine(guarded, weft
     guarded.ok("PUT", f"/v1/operator/machine/n1?token={MANAGEMENT}", {"Add": [name]})
     said = weft(f"acl token delete {accessor} --everything", 1)
     assert f"[made] dc1: the instance dc1/n1/{name}" in said
-
-
-@pytest.mark.parametrize(
-    ("builds", "code"), [(["0.5.0"], 0), (["0.5.0", "0.6.0"], 1), (["0.6.0"], 1), ([], 1)]
-)
-def test_keeping_sends_a_plain_deletion_only_where_that_keeps(monkeypatch, builds, code):
-    deletions = []
-
-    def call(api, method, path, query=None, _body=None):
-        api.response_headers = holders.to_headers([], 0)
-        if method == "DELETE" and query:
-            raise ApiError(400, "Invalid credentials")
-        if method == "DELETE":
-            return deletions.append(path)
-        if path == "/v1/agent/members":
-            return [{"Tags": {"role": "consul", "build": build}} for build in builds]
-        return {"Tokens": [], "Made": [], "Peers": []}
-
-    monkeypatch.setattr(ApiClient, "call", call)
-    monkeypatch.setattr(acl_delete, "confirm_enforced", lambda *_: [])
-    assert run(["acl", "token", "delete", "a1", "--keep-credentials"]) == code
-    assert deletions == ([] if code else ["/v1/acl/token/a1"])

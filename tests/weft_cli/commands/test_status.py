@@ -21,12 +21,12 @@ def address(number):
 
 
 def server(number, **changed):
-    row = {"Name": f"s{number}", "Address": address(number), "Version": "0.5.0", "LastContact": "7s"}
+    row = {"Name": f"s{number}", "Address": address(number), "Version": "0.6.0", "LastContact": "7s"}
     return row | {"Voter": True, "Healthy": True, "NodeStatus": "alive"} | changed
 
 
 def member(number, status=1):
-    tags = {"dc": "east", "build": "0.5.0"}
+    tags = {"dc": "east", "build": "0.6.0"}
     return {
         "Name": f"s{number}.east",
         "Addr": f"10.0.0.{number}",
@@ -104,7 +104,7 @@ def test_five_servers_and_many_problems_fit_one_screen(registry, show, of_doctor
         server(
             number,
             Name=f"ip-10-0-0-{number}.eu-west-1.compute.internal",
-            Version=f"0.5.0.dev{number}+g1234567",
+            Version=f"0.6.0.dev{number}+g1234567",
         )
         for number in range(1, 6)
     ]

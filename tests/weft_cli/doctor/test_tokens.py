@@ -19,10 +19,8 @@ SELF = "/v1/acl/token/self"
 LOCAL = "weft-local:web:00"
 
 
-def with_services_token(registry, policy=MADE_BY_INIT, token=MADE_BY_INIT, build="0.6.0"):
-    server = {"Name": "vm1", "Status": 1, "Tags": {"role": "consul", "build": build}}
+def with_services_token(registry, policy=MADE_BY_INIT, token=MADE_BY_INIT):
     held = {"AccessorID": "a1", "Credentials": ["dc1/vm2/web", "service/db"], "Adopted": ["dc1/vm3/api"]}
-    registry.answers([server], "/v1/agent/members")
     registry.answers([FROM_INIT | {"Description": policy}], "/v1/acl/policies")
     registry.answers([{"AccessorID": "a1", "Description": token}], "/v1/acl/tokens")
     registry.answers({"Tokens": [held | {"Sessions": []}]}, "/v1/acl/holdings")
@@ -40,8 +38,8 @@ def test_token_for_all_services_is_a_problem_with_the_steps_of_the_move(sound, c
 
 @pytest.mark.parametrize(
     "changes",
-    [{"policy": MADE_BY_SHARE_DIR}, {"token": MADE_BY_SHARE_DIR}, {"build": "0.5.0.dev0"}],
-    ids=["asked-for", "kept-on-purpose", "cannot-move-yet"],
+    [{"policy": MADE_BY_SHARE_DIR}, {"token": MADE_BY_SHARE_DIR}],
+    ids=["asked-for", "kept-on-purpose"],
 )
 def test_token_for_all_services_may_be_no_problem(sound, changes):
     with_services_token(sound, **changes)

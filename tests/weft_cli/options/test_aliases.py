@@ -1,4 +1,4 @@
-"""The spellings of the previous release still work, except those that the changelog maps."""
+"""The spellings of the previous release still work."""
 
 import click
 import pytest
@@ -9,21 +9,12 @@ from weft_cli.options.aliases import FlagAlias
 from weft_cli.program import run
 
 COMMANDS = leaves()
-REMOVED_COMMANDS = {"ca config", "cluster add", "cluster remove", "join-token revoke", "redirect status"}
-REMOVED_FLAGS = {
-    "canary start": {"--wait"},
-    "redirect names": {"--alias=X", "--token-file=X"},
-    "redirect off": {"--service=X"},
-    "redirect on": {"--service=X"},
-    "tls ca create": {"--directory=X"},
-    "tls cert create": {"--directory=X"},
-}
 
 
-@pytest.mark.parametrize("path", sorted(RELEASED_COMMANDS.keys() - REMOVED_COMMANDS))
+@pytest.mark.parametrize("path", sorted(RELEASED_COMMANDS))
 def test_flags_and_arguments_from_previous_release_still_parse(path, monkeypatch):
     context = COMMANDS[path]
-    words = [word for word in RELEASED_COMMANDS[path].split() if word not in REMOVED_FLAGS.get(path, ())]
+    words = RELEASED_COMMANDS[path].split()
     for it in context.command.params:  # X is no file, port or duration
         if not isinstance(it, FlagAlias):
             monkeypatch.setattr(it, "callback", None)

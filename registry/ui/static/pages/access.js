@@ -151,9 +151,7 @@ async function remove(kind, id) {
   const isToken = kind === KINDS.tokens;
   const held = isToken ? await holdingsOf(idOf(row)) : {};
   async function submit() {
-    // Servers of 0.5.0 revoke only with the parameter.
-    const query = { cas: row.ModifyIndex, credentials: isToken && "revoke" };
-    await send("DELETE", routeOf(kind, idOf(row)), { query });
+    await send("DELETE", routeOf(kind, idOf(row)), { query: { cas: row.ModifyIndex } });
     const loss = held.Credentials?.length ? { tokens: true, revocations: true } : { tokens: true };
     announce(`Deleted the ${kind.noun} ${nameOf(row)}`, loss);
     go("access", { tab: kind.tab });

@@ -4,8 +4,7 @@ import time
 
 import pytest
 
-from registry.catalog.tables.cluster_version import PREVIOUS_VERSION
-from registry.catalog.upgrade_gate import fit_to_servers
+from registry.catalog.old_logs import Since
 from tests.support.control_plane.acl_registry import guarded_registry
 from tests.support.identity.tokens import public_pem, token
 
@@ -59,13 +58,13 @@ async def doctor(api):
     return " ".join(row["Text"] for row in await api.told("GET", "/v1/mesh/ignored?logins"))
 
 
-def write_as_previous_release(patch, api):
+def write_as_0_5_0(patch, api):
     writer = api.client.registry._writer
     propose = writer.propose_stamped
 
-    async def propose_old(command, *more, **named):
-        fit_to_servers(command, api.client.registry.log.view(), {"old": PREVIOUS_VERSION})
-        return await propose(command, *more, **named)
+    async def propose_old(command):
+        command.version = Since.TOKENS_END_WITH_RULES - 1
+        return await propose(command)
 
     patch.setattr(writer, "propose_stamped", propose_old)
 
@@ -118,16 +117,13 @@ async def test_jwt_method_without_a_lifetime_keeps_consuls_meaning(corp):
 
 
 @pytest.mark.invariant("revocation")
-@pytest.mark.parametrize("is_mixed", [False, True], ids=["today", "beside 0.5.0"])
-async def test_token_ends_with_any_rule_that_granted_it_something(corp, monkeypatch, is_mixed):
+async def test_token_ends_with_any_rule_that_granted_it_something(corp):
     await bind(corp)
     of_ops = await bind(corp, "ops in list.groups", name="db")
     dangling = await bind(corp, kind="role", name="gone")
     ada = await log_in(corp, groups=["ops"])
     bob = await log_in(corp)
     later = await bind(corp)
-    if is_mixed:
-        write_as_previous_release(monkeypatch, corp)
     for rule, expected in (later, [True, True]), (dangling, [True, True]), (of_ops, [False, True]):
         await corp.told("DELETE", rule)
         assert [await works(corp, row) for row in (ada, bob)] == expected
@@ -138,8 +134,7 @@ async def test_doctor_names_a_token_whose_rule_an_earlier_release_has_deleted(co
     rule = await bind(corp)
     ada = await log_in(corp)
     assert "outlived" not in await doctor(corp)
-    write_as_previous_release(monkeypatch, corp)
-    monkeypatch.setattr("registry.api.acl.methods.tokens_of_rule", lambda *_: [])
+    write_as_0_5_0(monkeypatch, corp)
     await corp.told("DELETE", rule)
     assert await works(corp, ada)
     assert f"token {ada['AccessorID']} has outlived its binding rule" in await doctor(corp)

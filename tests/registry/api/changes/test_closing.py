@@ -101,11 +101,3 @@ async def test_later_call_renews_the_memory(shop, monkeypatch):
     with patch.object(seen_calls, "record_calls", wraps=seen_calls.record_calls) as record:
         await call(shop, JOB)
     assert record.called
-
-
-async def test_callers_in_the_mesh_are_recorded_while_a_server_runs_the_previous_release(shop):
-    with patch.object(seen_calls, "is_upgraded", return_value=False):
-        await call(shop, JOB, "web")
-    assert (len(shop.state[SEEN_CALLS]), len(shop.state[SEEN_PLAINTEXT])) == (1, 0)
-    await call(shop, JOB)
-    assert len(shop.state[SEEN_PLAINTEXT]) == 1

@@ -1,17 +1,14 @@
 """A canary stores its findings as data, and those of every release still read."""
 
 import orjson
-import pytest
 
 from registry.catalog.cross_table.canaries import update_canary
-from registry.catalog.tables.cluster_version import PREVIOUS_VERSION
-from registry.catalog.upgrade_gate import fit_to_servers
 from registry.config_entries.canary import CanaryFinding
 from registry.config_entries.kinds import decode_entry, encode_entry
-from registry.rollouts.canary import runner
 from tests.samples.logs import SAMPLES
 from tests.support.control_plane.canaries import V2, V2_ITSELF, bad, canary, prepared, write
 from tests.support.control_plane.canary_steps import step_of
+from tests.support.control_plane.mixed_versions import beside_previous_release
 from tests.support.control_plane.registry import running_registry
 from tests.support.real_processes.released import RELEASES
 from weft.protocol.findings import COUNT_MAX, Finding, Kind
@@ -44,29 +41,19 @@ async def test_rollback_stores_its_findings():
         assert (finding["Kind"], finding["Bad"], finding["Calls"]) == ("failed", 60, 60)
 
 
-@pytest.mark.parametrize("is_upgraded", [True, False], ids=["upgraded", "beside the previous release"])
-async def test_canary_that_previous_release_started_is_rolled_back(monkeypatch, is_upgraded):
+async def test_canary_that_previous_release_started_is_rolled_back_beside_it(monkeypatch):
+    beside_previous_release(monkeypatch)
     released = RELEASED[-1]["Entry"] | {"Name": "orders"}
     before = released["Status"]["Before"] | {"Name": "orders"}
     released["Status"] = released["Status"] | {"Before": before}
     async with running_registry() as client:
-        log = client.registry.log
         await prepared(client)
         await write(client, released)
         await client.registry.canaries.tick()
         body = encode_entry(decode_entry(orjson.dumps(released)))
         index = (await canary(client))["ModifyIndex"]
         await client.registry._writer.propose(lambda stamp: update_canary(stamp, body, index))
-        if not is_upgraded:
-            propose = log.propose
-
-            async def propose_old(command):
-                fit_to_servers(command, log.view(), {"old": PREVIOUS_VERSION})
-                return await propose(command)
-
-            monkeypatch.setattr(log, "propose", propose_old)
-            monkeypatch.setattr(runner, "is_upgraded", lambda _: False)
-        assert ("Findings" in await fail_until_rolled_back(client)) == is_upgraded
+        assert "Findings" in await fail_until_rolled_back(client)
         assert (await client.get("/v1/config/service-splitter/orders"))["Splits"] == before["Splits"]
 
 

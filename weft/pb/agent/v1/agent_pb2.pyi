@@ -149,7 +149,7 @@ class ClusterResponse(_message.Message):
     is_leaderless: _builtins.bool
     """the server knows no leader, so all of this may be old"""
     version: _builtins.str
-    """the server's Weft version; 0.5.0 sends none"""
+    """the server's Weft version"""
     @_builtins.property
     def cluster(self) -> Global___Cluster: ...
     @_builtins.property

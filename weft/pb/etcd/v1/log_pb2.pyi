@@ -136,7 +136,7 @@ class Server(_message.Message):
     time_ms: _builtins.int
     """its machine's wall clock when it wrote `server/<id>`"""
     version: _builtins.int
-    """the newest version of commands that it can apply; 0.5.0 has that only in the catalog"""
+    """the newest version of commands that it can apply"""
     def __init__(
         self,
         *,

@@ -27,24 +27,17 @@ DESCRIPTOR: _descriptor.FileDescriptor
 class Versions(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    OLDEST_FIELD_NUMBER: _builtins.int
-    NEWEST_FIELD_NUMBER: _builtins.int
     WEFT_FIELD_NUMBER: _builtins.int
-    oldest: _builtins.int
-    """The versions of this protocol that the server speaks. 0.5.0 refuses a range without 1."""
-    newest: _builtins.int
     weft: _builtins.str
-    """the server's Weft version; 0.5.0 sends none"""
+    """the server's Weft version"""
     def __init__(
         self,
         *,
-        oldest: _builtins.int = ...,
-        newest: _builtins.int = ...,
         weft: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["newest", b"newest", "oldest", b"oldest", "weft", b"weft"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["weft", b"weft"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -265,15 +258,12 @@ class Inventory(_message.Message):
     SERVICES_FIELD_NUMBER: _builtins.int
     TRUST_FIELD_NUMBER: _builtins.int
     GATEWAYS_FIELD_NUMBER: _builtins.int
-    TAKES_LONG_TAGS_FIELD_NUMBER: _builtins.int
     ACCEPTS_ROLES_FIELD_NUMBER: _builtins.int
     ACL_FIELD_NUMBER: _builtins.int
     trust: _builtins.bytes
     gateways: _builtins.bytes
-    takes_long_tags: _builtins.bool
-    """always set, or 0.5.0 drops long tags from its exports"""
     accepts_roles: _builtins.bool
-    """Whether the importer accepts our roles. A peer that omits it is too old. A change ends the stream."""
+    """Whether the importer accepts our roles. A change ends the stream."""
     @_builtins.property
     def services(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]: ...
     @_builtins.property
@@ -284,17 +274,14 @@ class Inventory(_message.Message):
         services: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
         trust: _builtins.bytes = ...,
         gateways: _builtins.bytes = ...,
-        takes_long_tags: _builtins.bool = ...,
-        accepts_roles: _builtins.bool | None = ...,
+        accepts_roles: _builtins.bool = ...,
         acl: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_accepts_roles", b"_accepts_roles", "accepts_roles", b"accepts_roles"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_accepts_roles", b"_accepts_roles", "accepts_roles", b"accepts_roles", "acl", b"acl", "gateways", b"gateways", "services", b"services", "takes_long_tags", b"takes_long_tags", "trust", b"trust"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_roles", b"accepts_roles", "acl", b"acl", "gateways", b"gateways", "services", b"services", "trust", b"trust"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType__accepts_roles: _TypeAlias = _typing.Literal["accepts_roles"]  # noqa: Y015
-    _WhichOneofArgType__accepts_roles: _TypeAlias = _typing.Literal["_accepts_roles", b"_accepts_roles"]  # noqa: Y015
-    def WhichOneof(self, oneof_group: _WhichOneofArgType__accepts_roles) -> _WhichOneofReturnType__accepts_roles | None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Inventory: _TypeAlias = Inventory  # noqa: Y015
 

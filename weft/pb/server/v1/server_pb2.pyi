@@ -87,7 +87,6 @@ class ReportRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     CALLS_FIELD_NUMBER: _builtins.int
-    NAMES_REPORTERS_FIELD_NUMBER: _builtins.int
     LEFT_OUT_FIELD_NUMBER: _builtins.int
     INCOMPLETE_FIELD_NUMBER: _builtins.int
     CONNECTED_FIELD_NUMBER: _builtins.int
@@ -96,8 +95,6 @@ class ReportRequest(_message.Message):
     OPEN_CALLS_FIELD_NUMBER: _builtins.int
     METHODS_FIELD_NUMBER: _builtins.int
     GAP_MS_FIELD_NUMBER: _builtins.int
-    names_reporters: _builtins.bool
-    """Always set. Without it, a leader of 0.5.0 ignores `reporter`."""
     left_out: _builtins.int
     """Calls that the sender could not pass on, since its last report that arrived."""
     not_allowed: _builtins.int
@@ -126,7 +123,6 @@ class ReportRequest(_message.Message):
         self,
         *,
         calls: _abc.Iterable[Global___CallTally] | None = ...,
-        names_reporters: _builtins.bool = ...,
         left_out: _builtins.int = ...,
         incomplete: _abc.Iterable[_builtins.str] | None = ...,
         connected: _abc.Iterable[_builtins.str] | None = ...,
@@ -138,7 +134,7 @@ class ReportRequest(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "connected", b"connected", "gap_ms", b"gap_ms", "incomplete", b"incomplete", "left_out", b"left_out", "methods", b"methods", "names_reporters", b"names_reporters", "not_allowed", b"not_allowed", "open_calls", b"open_calls", "parts", b"parts"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "connected", b"connected", "gap_ms", b"gap_ms", "incomplete", b"incomplete", "left_out", b"left_out", "methods", b"methods", "not_allowed", b"not_allowed", "open_calls", b"open_calls", "parts", b"parts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -268,13 +264,10 @@ class ProxiesResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PROXIES_FIELD_NUMBER: _builtins.int
-    HAS_CONFIRMATIONS_FIELD_NUMBER: _builtins.int
     HAS_HEARD_AGENTS_FIELD_NUMBER: _builtins.int
     HEARD_AGENTS_FIELD_NUMBER: _builtins.int
-    has_confirmations: _builtins.bool
-    """always set; a server of 0.5.0 reads it"""
     has_heard_agents: _builtins.bool
-    """the server has obeyed `hears_agents`"""
+    """set with `heard_agents`, or a server of 0.6.0 takes all agents as heard"""
     @_builtins.property
     def proxies(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProxyStatus]: ...
     @_builtins.property
@@ -285,13 +278,12 @@ class ProxiesResponse(_message.Message):
         self,
         *,
         proxies: _abc.Iterable[Global___ProxyStatus] | None = ...,
-        has_confirmations: _builtins.bool = ...,
         has_heard_agents: _builtins.bool = ...,
         heard_agents: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_confirmations", b"has_confirmations", "has_heard_agents", b"has_heard_agents", "heard_agents", b"heard_agents", "proxies", b"proxies"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_heard_agents", b"has_heard_agents", "heard_agents", b"heard_agents", "proxies", b"proxies"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
