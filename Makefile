@@ -2,7 +2,7 @@ VENV   := .venv
 PY     := $(VENV)/bin/python
 STAMP  := $(VENV)/.installed
 BENCH  := $(VENV)/.installed-bench
-PYTHON ?= $(shell command -v python$$(cat .python-version) || echo python3)
+PYTHON ?= $(shell python$(file <.python-version) -c 'import ensurepip, sys; print(sys.executable)' 2>/dev/null)
 IS_NEW := -c 'import sys; sys.exit(sys.version_info < (3, 14))'
 ARGS   ?=
 SEEDS  ?= 200
@@ -20,11 +20,16 @@ unexport PYTHONDONTWRITEBYTECODE
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
 
-$(STAMP): pyproject.toml constraints.txt
-	@$(PYTHON) $(IS_NEW) || \
-	  { echo "$(PYTHON) is too old: Weft needs Python 3.14 (make PYTHON=python3.14 ...)"; exit 1; }
-	@test -x $(PY) || $(PYTHON) -m venv $(VENV) || \
-	  { rm -rf $(VENV); echo "$(PYTHON) lacks its module venv"; exit 1; }
+$(PY):
+ifeq ($(PYTHON),)
+	@echo "fetching Python $(file <.python-version) from conda-forge into $(VENV)/python"
+	@rm -rf $(VENV)/python && python3 -m venv $(VENV)/fetch >/dev/null || { echo "that needs python3 with venv: apt-get install python3-venv"; exit 1; }
+	@$(VENV)/fetch/bin/python -m pip install --quiet --disable-pip-version-check -c constraints.txt py-rattler
+	@$(VENV)/fetch/bin/python tools/fetch_python.py $(VENV)/python && rm -rf $(VENV)/fetch
+endif
+	@$(or $(PYTHON),$(VENV)/python/bin/python) -m venv $(VENV) || { rm -rf $(VENV); exit 1; }
+
+$(STAMP): pyproject.toml constraints.txt | $(PY)
 	@$(PY) $(IS_NEW) || { echo "$(VENV) has an older Python: remove it, and run make again"; exit 1; }
 	@echo "installing into $(VENV) (first time: two to three minutes)"
 	@$(INSTALL) '.[dev]'
@@ -130,7 +135,7 @@ LATEST := PYTHONWARNINGS=error::DeprecationWarning $(VENV)/latest/bin/python -m 
 WITH_GRPC_GO := tests/interop/test_grpc_go.py tests/e2e/connect/test_grpc.py tests/e2e/data_planes/test_matrix.py
 # Quick tests with the latest libraries, and those of grpc-go with its latest; a deprecation is an error.
 latest: setup
-	@$(PYTHON) -m venv --clear $(VENV)/latest
+	@$(PY) -m venv --clear $(VENV)/latest
 	@$(VENV)/latest/bin/python -m pip install --quiet --disable-pip-version-check -e '.[dev,bench]'
 	@$(LATEST) $(QUICK) --ignore tests/tidy $(ARGS)
 	@go=$$(tests/interop/build-latest-grpc-go) && PATH="$$go:$$PATH" $(LATEST) $(WITH_GRPC_GO)
