@@ -10,6 +10,7 @@ import contextlib
 import errno
 import os
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import structlog
@@ -19,12 +20,14 @@ from .disk import Written
 log = structlog.get_logger(__name__)
 
 QUEUE_MAX = 16  # the size of the I/O queue; ample, because the log has only one write pending at a time
+TRIAL_TIMEOUT_S = 1  # for a write to /dev/null, which the kernel completes at once
 
 
 def disk_writer() -> UringWriter | ThreadWriter | PythonWriter:
     try:
         return UringWriter()
-    except (ImportError, OSError) as error:  # the kernel lacks or forbids io_uring
+    # The kernel lacks or forbids io_uring. Before Linux 5.12, a ring may also exceed RLIMIT_MEMLOCK.
+    except (ImportError, OSError, MemoryError) as error:
         log.info("io_uring is unavailable; writing the Raft log from a thread", error=str(error))
     try:
         return ThreadWriter()
@@ -52,7 +55,7 @@ class _PendingWrites:
 
 
 class UringWriter:
-    """Writes through io_uring. Raises ImportError or OSError if that is unavailable."""
+    """Writes through io_uring. Raises ImportError, OSError or MemoryError if that is unavailable."""
 
     def __init__(self) -> None:
         from caio.linux_uring import Context, Operation
@@ -60,8 +63,20 @@ class UringWriter:
         self._new: Any = Operation.write
         self._context = Context(max_requests=QUEUE_MAX)
         self._pending = _PendingWrites()
+        self._try_write()
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(self._context.fileno, self._poll_completions)
+
+    def _try_write(self) -> None:
+        """Raises OSError unless the ring can write. Linux 5.1 to 5.5 create a ring, but lack IORING_OP_WRITE.
+        A seccomp filter may also allow the creation and refuse the use."""
+        results: list[int] = []
+        with Path(os.devnull).open("wb", buffering=0) as sink:
+            self.write(sink.fileno(), b"\0", 0, results.append)
+            self._context.process_events(min_requests=1, timeout=TRIAL_TIMEOUT_S)
+        if results != [1]:
+            code = -results[0] if results else errno.ETIMEDOUT
+            raise OSError(code, os.strerror(code))
 
     def write(self, handle: int, data: bytes, offset: int, done: Written) -> None:
         operation = self._new(data, handle, offset)

@@ -7,11 +7,13 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from registry.replica.disk import DirectoryDisk
 from registry.replica.disk_writer import PythonWriter, ThreadWriter, UringWriter, disk_writer
+from tests.support.faults import seccomp
 
 pytestmark = pytest.mark.real_time
 
@@ -22,7 +24,7 @@ Writer = UringWriter | ThreadWriter
 async def writer(request: pytest.FixtureRequest) -> AsyncIterator[Writer]:
     try:
         made = request.param()
-    except (ImportError, OSError) as error:
+    except (ImportError, OSError, MemoryError) as error:
         pytest.skip(f"this kernel allows no io_uring: {error}")
     yield made
     made.close()
@@ -93,3 +95,37 @@ async def test_python_writer_is_used_without_caio_extensions(monkeypatch):
     for name in ("caio.linux_uring", "caio.thread_aio"):
         monkeypatch.setitem(sys.modules, name, None)
     assert isinstance(disk_writer(), PythonWriter)
+
+
+async def test_ring_that_cannot_write_is_not_used(monkeypatch, tmp_path):
+    """Linux 5.4 completes each write of a ring with an error."""
+    linux_uring = pytest.importorskip("caio.linux_uring", exc_type=ImportError)
+    operation = linux_uring.Operation
+    refused = SimpleNamespace(write=lambda data, _handle, offset: operation.write(data, 2**30, offset))
+    monkeypatch.setattr(linux_uring, "Operation", refused)
+    with (tmp_path / "log").open("wb") as log, closing(disk_writer()) as writer:
+        assert await _written(writer, log.fileno(), b"one", 0) == 3
+    assert (tmp_path / "log").read_bytes() == b"one"
+
+
+WRITE_AND_READ = """
+import asyncio, tempfile
+from registry.replica.disk_writer import disk_writer
+
+async def main():
+    written = asyncio.get_running_loop().create_future()
+    with tempfile.TemporaryFile() as file:
+        disk_writer().write(file.fileno(), b"one", 0, written.set_result)
+        print(await written, file.read())
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("call", "error"),
+    [("io_uring_setup", errno.EPERM), ("io_uring_enter", errno.EPERM), ("io_uring_register", errno.ENOMEM)],
+)
+def test_log_is_written_where_the_kernel_refuses_a_call_of_io_uring(call, error):
+    assert seccomp.output_without(call, error, WRITE_AND_READ).endswith("3 b'one'\n")
