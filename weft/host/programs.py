@@ -5,15 +5,19 @@ standard library's `subprocess` does not run them.
 """
 
 import asyncio
+import errno
 import os
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from .import_path import python_command
 from .linux import pidfd_open
+
+POLL_S = 0.1  # between looks at a process, where pidfds are forbidden
 
 
 def own_command() -> list[str]:
@@ -56,9 +60,24 @@ async def wait_for_exit(pid: int) -> None:
         descriptor = pidfd_open(pid)
     except ProcessLookupError:
         return
+    except PermissionError:  # a seccomp filter, such as that of Docker before 20.10
+        while _is_running(pid):  # noqa: ASYNC110 (no event tells of the end)
+            await asyncio.sleep(POLL_S)
+        return
     loop.add_reader(descriptor, over.set)
     try:
         await over.wait()
     finally:
         loop.remove_reader(descriptor)
         os.close(descriptor)
+
+
+def _is_running(pid: int) -> bool:
+    """Whether the process runs. A child that has ended is left for its owner to reap."""
+    with suppress(ChildProcessError):
+        return os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None
+    try:
+        os.kill(pid, 0)
+    except OSError as error:
+        return error.errno != errno.ESRCH
+    return True
