@@ -193,7 +193,9 @@ class Registry:
             self.tasks.spawn_vital(
                 lambda: self._join_cluster(self._self_registration(), parts.runner, signing), "becoming ready"
             )
-            await self.secrets.wait_for_join_files(self._failure)
+            await self.secrets.wait_for_join_files(
+                self.tasks.spawn(self.wait_failed(), "failure at the start")
+            )
             return
         self_registration = self._self_registration()
         try:

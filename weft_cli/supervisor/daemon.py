@@ -112,6 +112,8 @@ async def _start_interruptibly[P: Process](
         if not stop.is_set():
             raise
         return None
+    except OSError as error:  # of the log's disk, for example
+        raise _fatal_problem(error) from error
     finally:
         starting = False
 
@@ -127,4 +129,8 @@ async def _wait_for_stop(stop: asyncio.Event, process: Process) -> None:
     failure = failed.result()
     if isinstance(failure, WeftError):
         raise failure
-    raise EnvironmentProblem(f"the server cannot go on: {failure}; fix the cause and restart") from failure
+    raise _fatal_problem(failure) from failure
+
+
+def _fatal_problem(failure: BaseException) -> EnvironmentProblem:
+    return EnvironmentProblem(f"the server cannot go on: {failure}; fix the cause and restart")
