@@ -4,6 +4,9 @@
     audit.log.000000000001       rotated files, named by the number of their first line
     audit.log.head               the newest synced head, which the next start checks
 
+On a disk that is short of room, the files rotate early. The oldest lines then give way to the new ones, so
+that neither this log nor the replicated one has to stop.
+
 These calls block, so `log.py` writes from a thread.
 """
 
@@ -12,14 +15,20 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import orjson
+import structlog
+
+from weft.host.disk import check_room
 
 from .chain import GENESIS, LINE_BYTES_MAX, Head, Line, parse_line
 from .errors import AuditFileUnusable
 from .settings import AuditSettings
 
+log = structlog.get_logger(__name__)
+
 _MODE = 0o600
 _HEAD_BYTES = 128  # the `.head` file is padded to this size, because it is overwritten in place
 _SEQ_DIGITS = 12
+SHORT_DISK_BYTES = 8 * 1024 * 1024  # what all files together may take of the room that is kept free
 
 
 class AuditFiles:
@@ -84,7 +93,7 @@ class AuditFiles:
 
     def append(self, lines: bytes, head: Head) -> None:
         """Writes all lines or none. They survive a crash, but not yet a power loss. Raises OSError."""
-        if self._size and self._size + len(lines) > self._bytes_max:
+        if self._size and not self._fits(len(lines)):
             self._rotate()
         view = memoryview(lines)
         offset = self._size
@@ -98,6 +107,19 @@ class AuditFiles:
             raise
         self._size = offset
         self.head = head
+
+    def _fits(self, added_bytes: int) -> bool:
+        """Whether the current file may grow by so much."""
+        size = self._size + added_bytes
+        if size > self._bytes_max:
+            return False
+        try:
+            check_room(self._path.parent, added_bytes)
+        except OSError as error:
+            if size > SHORT_DISK_BYTES // self._count_max:
+                log.warning("rotating the audit log early", path=str(self._path), error=error.strerror)
+                return False
+        return True
 
     def sync(self) -> None:
         """Returns when everything appended survives a loss of power. Raises OSError."""

@@ -14,7 +14,6 @@ import io
 import shutil
 import struct
 import tarfile
-import tempfile
 import zlib
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass, fields
@@ -35,7 +34,6 @@ STATE_BYTES_MAX = 4 * 1024**3  # the state of 100,000 instances takes less than 
 ARCHIVE_BYTES_MAX = 1024**3  # compressed
 SMALL_BYTES_MAX = 64 * 1024  # the size limit of meta.json and of SHA256SUMS
 RECORD_BYTES_MAX = COMMAND_BYTES_MAX  # every row arrived in a command, so no record is larger
-SPOOL_BYTES = 8 * 1024 * 1024  # a larger state goes to a temporary file
 BLOCK_BYTES = 256 * 1024
 TAR_BLOCK_BYTES = 512
 GZIP_LEVEL = 3
@@ -104,7 +102,7 @@ class StateWriter:
     def size(self) -> int:
         return self._file.tell()
 
-    def pack(self, meta: Meta) -> IO[bytes]:
+    def pack(self, meta: Meta) -> io.BytesIO:
         """Returns the archive as a rewound file, which the caller closes."""
         text = meta.to_json()
         size = self.size
@@ -136,7 +134,7 @@ class StateWriter:
 
 
 class Archive:
-    """A verified archive. `close` releases its scratch file."""
+    """A verified archive. `close` releases its memory."""
 
     def __init__(self, meta: Meta, state: IO[bytes]) -> None:
         self.meta = meta
@@ -160,14 +158,14 @@ class Archive:
         self.close()
 
 
-def read_archive(file: IO[bytes], *, in_memory: bool = False) -> Archive:
+def read_archive(file: IO[bytes]) -> Archive:
     """Reads a snapshot archive and verifies its checksums. A later version of Weft may have written it.
 
-    With `in_memory`, it uses no temporary file. Raises ArchiveInvalid.
+    It uses no temporary file, because the disk may be full. Raises ArchiveInvalid.
     """
     small: dict[str, bytes] = {}
     sums: dict[str, str] = {}
-    state: IO[bytes] = io.BytesIO() if in_memory else tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115 (the archive's)
+    state = io.BytesIO()
     try:
         with tarfile.open(fileobj=file, mode="r|gz") as tar:
             for entry in tar:

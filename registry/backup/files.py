@@ -23,6 +23,7 @@ import orjson
 from ca import operator_key
 from ca.errors import KeyUnusable
 from ca.sealing import Keyring, OperatorKey
+from weft.host.disk import check_room
 from weft.kernel.errors import ConfigError, EnvironmentProblem
 from weft.kernel.files import atomic_write, read_bounded, write_private
 from weft.kernel.text import decode
@@ -153,7 +154,8 @@ class BackupFiles:
         Returns and raises as `replace` does.
         """
         self._previous_keys()  # refuses an unrelated file before anything is written
-        if previous := _read_meta(self.snapshot):  # 0.5.0 makes no dated copy, and a crash may prevent it
+        self._check_room(len(archive), meta.size)
+        if previous := _read_meta(self.snapshot):  # an old release, or a crash, left it without a copy
             dated.keep_dated(self.snapshot, previous.created_ms)
         else:
             _keep_unreadable(self.snapshot)
@@ -161,6 +163,18 @@ class BackupFiles:
         dated.keep_dated(self.snapshot, meta.created_ms)
         dated.delete_surplus(self.directory)
         return old_keys
+
+    def _check_room(self, archive_bytes: int, state_bytes: int) -> None:
+        """Raises EnvironmentProblem unless the new files fit, and a server's next snapshot beside them."""
+        try:
+            previous_bytes = self.snapshot.stat().st_size if self.snapshot.exists() else 0
+            copy_bytes = max(archive_bytes, previous_bytes)  # the previous one may need a copy first
+            check_room(self.directory, archive_bytes + copy_bytes + state_bytes)
+        except OSError as error:
+            raise EnvironmentProblem(
+                f"nothing was written to {self.directory} ({error.strerror}); "
+                "free up space, or use another disk"
+            ) from error
 
     def replace(self, archive: bytes, keys: BackupKeys) -> Path | None:
         """Replaces the backup's snapshot file and keys file.
@@ -199,7 +213,7 @@ class BackupFiles:
 def _read_meta(snapshot: Path) -> Meta | None:
     """Returns None for a file that is absent or no valid snapshot. Raises EnvironmentProblem."""
     try:
-        with snapshot.open("rb") as file, read_archive(file, in_memory=True) as archive:
+        with snapshot.open("rb") as file, read_archive(file) as archive:
             return archive.meta
     except FileNotFoundError, ArchiveInvalid:
         return None

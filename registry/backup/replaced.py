@@ -6,13 +6,13 @@ The copies are ordinary snapshots. They are named and deleted by the rule of `da
 """
 
 import asyncio
-import shutil
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, NamedTuple
+from typing import NamedTuple
 
 import structlog
 
+from weft.host.disk import check_room
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.files import atomic_write, sync_directory
 
@@ -39,15 +39,21 @@ class ReplacedStates:
         self._data_dir = data_dir
         self._writing = asyncio.Lock()
 
-    async def keep(self, now_ms: int) -> Copy:
-        """Saves the present state. A failure does not stop the restore, which may be the way out of it."""
+    async def keep(self, now_ms: int, *, restored_bytes: int) -> Copy:
+        """Saves the present state, if that leaves room for a restore of `restored_bytes`.
+
+        A failure does not stop the restore, which may be the way out of it.
+        """
         if self._data_dir is None or not is_in_use(self._log.view()):
             return Copy()
         async with self._writing:
-            _, archive = await create_archive(self._log, now_ms)
+            meta, archive = await create_archive(self._log, now_ms)
+            # The restore enters the log, and a snapshot that is taken meanwhile holds both states.
+            needed_bytes = 2 * restored_bytes + meta.size
+            folder = self._data_dir / FOLDER
             try:
                 with archive:
-                    path = await asyncio.to_thread(_write, self._data_dir / FOLDER, archive, now_ms)
+                    path = await asyncio.to_thread(_write, folder, archive.getvalue(), now_ms, needed_bytes)
             except EnvironmentProblem as error:
                 log.warning("failed to save the state before a restore", error=str(error))
                 return Copy(problem=str(error))
@@ -55,7 +61,7 @@ class ReplacedStates:
         return Copy(file=str(path))
 
 
-def _write(folder: Path, archive: IO[bytes], created_ms: int) -> Path:
+def _write(folder: Path, archive: bytes, created_ms: int, needed_bytes: int) -> Path:
     try:
         folder.mkdir(mode=0o700, exist_ok=True)
         sync_directory(folder.parent)
@@ -64,7 +70,8 @@ def _write(folder: Path, archive: IO[bytes], created_ms: int) -> Path:
     dated.delete_scratch(folder)
     path = dated.next_path(folder, created_ms)
     with atomic_write(path) as file:
-        shutil.copyfileobj(archive, file)
+        check_room(folder, len(archive) + needed_bytes)
+        file.write(archive)
     with suppress(EnvironmentProblem):  # the copy is there, and the next restore tries again
         dated.delete_surplus(folder)
     return path.absolute()

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -69,7 +68,7 @@ class Restorer:
         self._entropy = entropy
 
     async def restore(
-        self, records: Iterator[bytes], shared: ClusterSecrets, request: RestoreRequest
+        self, records: list[bytes], shared: ClusterSecrets, request: RestoreRequest
     ) -> tuple[Effects | None, Copy]:
         """Replaces the state with the snapshot's. `shared` is the content of this server's `servers.join`.
 
@@ -79,8 +78,7 @@ class Restorer:
         Conflict if another restore has begun or the rules have changed, and InvalidCommand if the snapshot
         does not fit.
         """
-        whole = await asyncio.to_thread(list, records)
-        saved = await asyncio.to_thread(decode_secret_tables, whole)
+        saved = await asyncio.to_thread(decode_secret_tables, records)
         keyring = keyring_after_restore(saved, self._keyring, shared)
         check_key(saved, keyring)
         await self._log.read_index()
@@ -90,12 +88,12 @@ class Restorer:
         effects = None
         terms = None
         if saved.cluster and saved.cluster == before.cluster:
-            effects, terms = await self._check_access(before, whole, request)
-        copy = await self._replaced.keep(self._writer.now_ms())
+            effects, terms = await self._check_access(before, records, request)
+        copy = await self._replaced.keep(self._writer.now_ms(), restored_bytes=sum(map(len, records)))
         servers = self._live_server_ids()
-        await self._propose_parts(whole, terms)
+        await self._propose_parts(records, terms)
         await self._wait_for_servers(servers)
-        log.warning("the state was restored from a snapshot", records=len(whole))
+        log.warning("the state was restored from a snapshot", records=len(records))
         if effects and effects.revived:
             kinds = Counter(secret.kind for secret in effects.revived)
             log.warning("snapshot restore reinstated revoked secrets", counts=dict(kinds))
@@ -104,11 +102,11 @@ class Restorer:
         return effects, copy
 
     async def _check_access(
-        self, before: State, whole: list[bytes], request: RestoreRequest
+        self, before: State, records: list[bytes], request: RestoreRequest
     ) -> tuple[Effects, RestoreTerms]:
         """Returns what the restore will do, and the terms of its command. Raises RestoreRefused."""
         terms = RestoreTerms(revives_secrets=request.revives_secrets, accessor_id=request.accessor_id)
-        effects = await self._rehearsal.run(before, whole, terms, self._writer.now_ms())
+        effects = await self._rehearsal.run(before, records, terms, self._writer.now_ms())
         if effects.revived and not request.revives_secrets:
             raise RestoreRevives(effects.revived)
         if effects.widenings and not request.accepts_widening:
@@ -131,11 +129,11 @@ class Restorer:
                     index = self._log.view().index
                     await self._log.wait((watch_service(SERVER_SERVICE),), index, REGISTER_TIMEOUT_S)
 
-    async def _propose_parts(self, whole: list[bytes], terms: RestoreTerms | None) -> None:
-        digest = await asyncio.to_thread(digest_of, whole)
+    async def _propose_parts(self, records: list[bytes], terms: RestoreTerms | None) -> None:
+        digest = await asyncio.to_thread(digest_of, records)
         restore_id = self._entropy(RESTORE_ID_BYTES)
         try:
-            *earlier, last = _split_into_parts(whole)
+            *earlier, last = _split_into_parts(records)
             for number, part in enumerate(earlier):
                 await self._propose_part(restore_id, number, part)
             await self._writer.propose(

@@ -4,22 +4,23 @@ Only the leader saves on the schedule. Each server prunes its own directory.
 """
 
 import asyncio
+import io
 import os
 import re
-import shutil
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import IO
 
 import structlog
 
 from weft import __version__
+from weft.host.disk import check_room
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
 from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft.kernel.files import atomic_write
+from weft.kernel.troubles import is_out_of_space
 
 from ..catalog import snapshot
 from ..catalog.tables.cluster_version import COMMAND_VERSION
@@ -34,13 +35,14 @@ from .archive import Meta, StateWriter, read_archive
 log = structlog.get_logger(__name__)
 
 POLL_INTERVAL_S = 10.0
+NO_ROOM_PAUSE_S = 60.0  # each attempt encodes the whole state, and a disk may stay short for days
 _TIME = "%Y%m%dT%H%M%SZ"
 # Matches the names of scheduled snapshots, and of their scratch files that a crash left behind.
 _SNAPSHOT_NAME = re.compile(r"\.?weft-(\d{8}T\d{6}Z)\.snap(\.\w+)?")
 
 
-async def create_archive(replica: Log, now_ms: int) -> tuple[int, IO[bytes]]:
-    """Returns the applied index and an archive, which the caller closes. Raises NotReady.
+async def create_archive(replica: Log, now_ms: int) -> tuple[Meta, io.BytesIO]:
+    """Returns an archive's metadata, and the archive, which the caller closes. Raises NotReady.
 
     Encodes an immutable view in slices, so writes and elections continue.
     """
@@ -67,7 +69,7 @@ async def create_archive(replica: Log, now_ms: int) -> tuple[int, IO[bytes]]:
             size=writer.size,
             level=COMMAND_VERSION,
         )
-        return state.index, await asyncio.to_thread(writer.pack, meta)
+        return meta, await asyncio.to_thread(writer.pack, meta)
 
 
 async def record_backup_time(replica: Log, writer: Writer, index: int, *, scheduled: bool) -> None:
@@ -122,6 +124,8 @@ class SnapshotSaver:
                 if str(error) != logged:
                     log.warning("scheduled snapshot failed", error=str(error))
                     logged = str(error)
+                if is_out_of_space(error):
+                    await asyncio.sleep(NO_ROOM_PAUSE_S)
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def save_if_due(self) -> None:
@@ -131,23 +135,24 @@ class SnapshotSaver:
         due = self._clock.wall() - self.saved_at >= self._schedule.interval_s
         if due and self._log.status().is_leader and self._log.view().cluster:
             await self._log.read_index()
-            index, packed = await create_archive(self._log, int(self._clock.wall() * 1000))
+            meta, packed = await create_archive(self._log, int(self._clock.wall() * 1000))
             with packed:
-                path = await asyncio.to_thread(self._write_file, packed)
-            log.info("snapshot saved", file=str(path), index=index)
+                path = await asyncio.to_thread(self._write_file, meta, packed.getvalue())
+            log.info("snapshot saved", file=str(path), index=meta.index)
             await asyncio.to_thread(self._prune)
             try:
                 writer = Writer(self._log, self._clock, os.urandom)
-                await record_backup_time(self._log, writer, index, scheduled=True)
+                await record_backup_time(self._log, writer, meta.index, scheduled=True)
             except WeftError as error:
                 log.warning("failed to record the snapshot's time", error=str(error))
 
-    def _write_file(self, packed: IO[bytes]) -> Path:
+    def _write_file(self, meta: Meta, archive: bytes) -> Path:
         """Writes the file, and verifies it before giving it its final name."""
         name = datetime.fromtimestamp(self._clock.wall(), UTC).strftime(f"weft-{_TIME}.snap")
         path = self._schedule.directory / name
         with atomic_write(path) as file:
-            shutil.copyfileobj(packed, file)
+            check_room(path.parent, len(archive) + meta.size)
+            file.write(archive)
             file.seek(0)
             read_archive(file).close()
         return path

@@ -50,7 +50,7 @@ class LoadedSnapshot:
 
 def load(file: IO[bytes]) -> LoadedSnapshot:
     """Verifies the checksums, and loads each row that this Weft can decode. Raises ArchiveInvalid."""
-    with read_archive(file, in_memory=True) as archive:
+    with read_archive(file) as archive:
         meta = archive.meta
         records = list(archive.records())
     try:

@@ -10,8 +10,10 @@ import os
 import tempfile
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import IO
 
+from weft.host.disk import check_room
 from weft.host.linux import RWF_NOWAIT
 from weft.kernel.blocking import Threads
 from weft.kernel.troubles import TROUBLES, Part
@@ -73,6 +75,7 @@ class TempFile:
             self._failure = 0
 
     def _write_pages(self, directory: str, pages: dict[int, bytes]) -> None:
+        check_room(Path(directory), len(pages) * PAGE_BYTES)
         if self._file is None:
             self._file = tempfile.TemporaryFile(buffering=0, dir=directory)  # noqa: SIM115
         for number, data in pages.items():

@@ -5,10 +5,13 @@ While a write hangs, new lines wait in the bounded queue. SIGHUP reopens the fil
 
 import asyncio
 import os
+import stat
 import sys
+from pathlib import Path
 
 import structlog
 
+from weft.host.disk import check_room
 from weft.kernel.blocking import Threads
 from weft.kernel.troubles import TROUBLES, Part
 from weft.telemetry.output import write_lines
@@ -96,7 +99,10 @@ class _File:
     def _write(self, text: bytes) -> bool:
         try:
             with TROUBLES.watch(Part.LOG, self._name):
-                write_lines(self._open() if self.path else sys.stdout.fileno(), text)
+                descriptor = self._open() if self.path else sys.stdout.fileno()
+                if self.path and stat.S_ISREG(os.fstat(descriptor).st_mode):
+                    check_room(Path(self.path).parent, len(text))
+                write_lines(descriptor, text)
         except (OSError, ValueError) as error:
             if not self._failing:
                 log.error("failed to write the access log", path=self._name, error=str(error))

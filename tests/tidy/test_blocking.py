@@ -7,7 +7,7 @@ from tests.support.sources import sources
 BLOCKING = {"write_private", "atomic_write", "fsync", "fdatasync", "disk_usage", "disk_space", "own_address"}
 BLOCKING |= {"read_private", "read_bounded", "read_secret", "read_token", "default_context", "grpc_roots"}
 BLOCKING |= {"socket.getaddrinfo", "gethostbyname", "getfqdn", "machine_context", "machine_roots"}
-BLOCKING |= {"sync_directory"}
+BLOCKING |= {"sync_directory", "check_room"}
 AT_START = {"registry.processes.agent._init_membership"}  # nothing is served yet
 
 

@@ -1,5 +1,6 @@
 """Reads files up to a size limit, and writes secret files atomically with mode 0600."""
 
+import errno
 import os
 import re
 import stat
@@ -167,9 +168,10 @@ def atomic_write(path: Path, *, syncs_directory: bool = True) -> Iterator[Binary
         if syncs_directory:
             sync_directory(path.parent)
     except OSError as error:
-        raise EnvironmentProblem(
-            f"cannot write {path} ({error.strerror}); check that {path.parent} exists and is writable"
-        ) from error
+        remedy = f"check that {path.parent} exists and is writable"
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            remedy = "free up space"
+        raise EnvironmentProblem(f"cannot write {path} ({error.strerror}); {remedy}") from error
 
 
 def sync_directory(directory: Path) -> None:

@@ -1,10 +1,12 @@
 """`weft debug`: saves state, logs and metrics for a bug report."""
 
+import io
 import time
 from pathlib import Path
 
 import click
 
+from weft.host.disk import check_room
 from weft.kernel.errors import Unavailable
 from weft.kernel.files import atomic_write
 
@@ -60,12 +62,15 @@ def command(
     from ..doctor.debug_bundle import Bundle
 
     output = output or Path(time.strftime("weft-debug-%Y%m%dT%H%M%SZ.tar.gz", time.gmtime()))
-    with atomic_write(output) as file, tarfile.open("", "w:gz", file) as archive:
-        bundle = Bundle(api, archive)
-        with working("Collecting state, logs and metrics"):
+    packed = io.BytesIO()
+    with atomic_write(output) as file:
+        with tarfile.open("", "w:gz", packed) as archive, working("Collecting state, logs and metrics"):
+            bundle = Bundle(api, archive)
             bundle.collect(duration, service, KINDS)
         if bundle.files == ["index.json"]:
             raise Unavailable(next(iter(bundle.missing.values())))
+        check_room(output.parent, packed.tell())
+        file.write(packed.getvalue())
     document = {"File": str(output), "Missing": bundle.missing}
     show_result(form, document, f"Saved {len(bundle.files)} files in {output}")
     if bundle.missing:

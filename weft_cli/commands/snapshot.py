@@ -1,5 +1,6 @@
 """`weft snapshot`: saves, inspects and restores the cluster's state."""
 
+import io
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
@@ -8,6 +9,7 @@ from typing import IO
 import click
 
 from weft.answers.operator import NamedSecret, Restored
+from weft.host.disk import check_room
 from weft.kernel.codes import Code
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.files import atomic_write
@@ -47,16 +49,17 @@ def save(api: ApiClient, form: str, file: Path, stale: bool) -> None:
 
     with atomic_write(file) as out:
         try:
-            out.writelines(api.download(PATH, {"stale": ""} if stale else {}))
+            content = b"".join(api.download(PATH, {"stale": ""} if stale else {}))
         except ApiError as refusal:
             if stale or not refusal.has_code(Code.NO_LEADER):
                 raise
             raise ApiError(
                 refusal.status, f"{refusal.text}; add --stale to save this server's state"
             ) from None
-        out.seek(0)
-        with read_archive(out, in_memory=True) as archive:
+        with read_archive(io.BytesIO(content)) as archive:
             meta = archive.meta
+        check_room(file.parent, len(content) + meta.size)
+        out.write(content)
     if is_stale(api) and not stale:
         say(STALE_WARNING, err=True)
     document = {"File": str(file), "Index": meta.index}

@@ -1,16 +1,16 @@
 """`/v1/snapshot` saves and restores the whole state. `/v1/operator/backup` tracks the last good backup."""
 
 import asyncio
-import tempfile
+import io
 from collections.abc import AsyncIterator
-from typing import IO, Annotated, TypedDict
+from typing import Annotated, TypedDict
 
 from weft.answers import operator as answers
 from weft.answers.marks import NEEDED, Media
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.warning_header import warning_header
 
-from ...backup.archive import ARCHIVE_BYTES_MAX, META_VERSION, SPOOL_BYTES, read_archive
+from ...backup.archive import ARCHIVE_BYTES_MAX, META_VERSION, read_archive
 from ...backup.rehearsal import Effects
 from ...backup.restore import RestoreRequest
 from ...backup.revived import Secret
@@ -59,8 +59,8 @@ class VerifiedBackup(TypedDict):
 @ROUTES.add("GET /v1/snapshot", ACL_WRITE, _Archive, parameters.STALE, with_meta, backup_route)
 async def save(call: Call) -> Reply:
     """Save a snapshot."""
-    index, packed = await create_archive(call.parts.log, call.parts.writer.now_ms())
-    headers = {"X-Consul-Index": str(index), "Cache-Control": "no-store"}
+    meta, packed = await create_archive(call.parts.log, call.parts.writer.now_ms())
+    headers = {"X-Consul-Index": str(meta.index), "Cache-Control": "no-store"}
     return Reply(200, b"", ARCHIVE_TYPE, headers, file=packed)
 
 
@@ -74,16 +74,10 @@ async def restore(call: Call, body: Annotated[Binary, "The archive."]) -> Reply:
         revives_secrets=_REVIVE.of(call.query),
     )
     report = _REPORT.of(call.query)
-    with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as file:
-        await _receive_upload(call.upload, file)  # `body` is empty, because it is streamed
-        archive = await asyncio.to_thread(read_archive, file)
-    with archive:
-        if (version := archive.meta.version) != META_VERSION:
-            raise ArchiveInvalid(f"meta.json has version {version}; this Weft reads {META_VERSION}")
-        restorer = call.parts.server.restorer
-        shared = call.parts.server.secrets.current()
-        before = call.parts.log.view()
-        effects, copy = await restorer.restore(archive.records(), shared, request)
+    records = await _receive_records(call.upload)  # `body` is empty, because it is streamed
+    shared = call.parts.server.secrets.current()
+    before = call.parts.log.view()
+    effects, copy = await call.parts.server.restorer.restore(records, shared, request)
     warnings = list(restore_warnings(before, call.parts.log.view()))
     if copy.problem:
         warnings.append(f"the server has no copy of the replaced state: {copy.problem}")
@@ -133,12 +127,17 @@ async def mark_backup_taken(call: Call, body: VerifiedBackup) -> Reply:
     return call.json(True)
 
 
-async def _receive_upload(upload: AsyncIterator[bytes] | None, into: IO[bytes]) -> None:
-    size = 0
+async def _receive_records(upload: AsyncIterator[bytes] | None) -> list[bytes]:
+    """Returns the records of an uploaded archive. Raises BodyTooLarge, ArchiveInvalid."""
+    file = io.BytesIO()
     if upload is not None:
         async for block in upload:
-            size += len(block)
+            size = file.tell() + len(block)
             if size > ARCHIVE_BYTES_MAX:
                 raise BodyTooLarge(ARCHIVE_BYTES_MAX, size)
-            await asyncio.to_thread(into.write, block)
-    into.seek(0)
+            file.write(block)
+    file.seek(0)
+    with await asyncio.to_thread(read_archive, file) as archive:
+        if (version := archive.meta.version) != META_VERSION:
+            raise ArchiveInvalid(f"meta.json has version {version}; this Weft reads {META_VERSION}")
+        return await asyncio.to_thread(list, archive.records())

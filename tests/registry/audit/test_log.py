@@ -22,6 +22,7 @@ from registry.audit.log import DENIALS_BURST, AuditLog
 from registry.audit.settings import AuditSettings
 from registry.audit.verify import FileLine, Report, verify
 from tests.support.control_plane.registry import TIMEOUT_S
+from tests.support.faults.short_disk import bytes_below, leave_room
 from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 
@@ -331,3 +332,17 @@ def test_unusable_log_path_fails_with_hint(tmp_path: Path, name: str) -> None:
     (tmp_path / "link").symlink_to("/etc/passwd")
     with pytest.raises(AuditFileUnusable, match="make it writable for this user"):
         AuditFiles(AuditSettings(tmp_path / name))
+
+
+async def test_on_a_short_disk_the_oldest_lines_give_way_and_writes_go_on(tmp_path, monkeypatch):
+    path = tmp_path / "audit.log"
+    monkeypatch.setattr("registry.audit.files.SHORT_DISK_BYTES", 4000)
+    leave_room(monkeypatch, tmp_path, 10_000)
+    async with running(AuditSettings(path, files=4)) as log:
+        for number in range(150):
+            await one(log, number)
+            assert bytes_below(tmp_path) <= 10_000 + 4000
+        log.check_writable()
+    found = checked(path)
+    assert (found.defect, found.head.seq) == ("", 152)
+    assert found.first_seq > 1

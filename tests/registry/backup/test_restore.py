@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import shlex
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -33,6 +34,7 @@ from tests.support.control_plane.acl import acl_bootstrap
 from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, bootstrap, guarded_registry
 from tests.support.control_plane.catalog import MemoryCatalog, stamp
 from tests.support.control_plane.registry import Client, running_registry
+from tests.support.faults.short_disk import leave_room
 from tests.support.waiting import until
 from weft.protocol.server_tokens import MADE_BY_INIT
 from weft_cli.commands.snapshot import LOST_SHOWN
@@ -459,3 +461,27 @@ async def test_new_servers_do_not_claim_to_revoke_leaves_that_they_never_knew(
     assert "weft intention create --deny" in said
     assert "weft ca rotate" in said
     assert await delete(await new.told("PUT", "/v1/acl/token", {})) == 0
+
+
+@pytest.mark.parametrize(("room", "has_copy"), [(350_000, False), (500_000, True)])
+async def test_copy_of_the_replaced_state_leaves_room_for_the_restore(
+    tmp_path, monkeypatch, capsys, room, has_copy
+):
+    async with guarded_registry(tmp_path / "data") as guarded:
+        await guarded.told("PUT", "/v1/kv/large", os.urandom(100_000))
+        archive = await archive_of(guarded.client)
+        await guarded.told("PUT", "/v1/kv/later", "gone")
+        leave_room(monkeypatch, tmp_path / "data/replaced", room)
+        await restored_by_command(guarded, archive, tmp_path / "backup.snap")
+        assert ("too little disk space" in capsys.readouterr().err) != has_copy
+        assert len(list((tmp_path / "data/replaced").iterdir())) == has_copy
+        assert (await guarded.call("GET", "/v1/kv/later"))[0] == 404
+
+
+@pytest.mark.system
+async def test_large_restore_needs_no_temporary_file(new, tmp_path, monkeypatch):
+    for number in range(20):
+        await new.told("PUT", f"/v1/kv/{number}", bytes(500_000))
+    archive = await archive_of(new.client)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+    assert await restore(new, archive) == (200, "")

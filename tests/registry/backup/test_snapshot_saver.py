@@ -12,6 +12,7 @@ from registry.backup import snapshot_saver
 from registry.backup.archive import read_archive
 from registry.backup.snapshot_saver import Schedule, SnapshotSaver
 from tests.support.control_plane.registry import Client, running_registry
+from tests.support.faults.short_disk import leave_room
 from tests.support.waiting import until
 from weft.kernel.errors import EnvironmentProblem
 
@@ -163,3 +164,12 @@ async def test_last_backup_record_survives_restore(
     (name,) = names(folder)
     await client.put("/v1/snapshot", await asyncio.to_thread((folder / name).read_bytes))
     assert await client.get("/v1/operator/backup") == last
+
+
+async def test_snapshot_without_room_fails_and_the_earlier_one_stays(saver, clock, folder, monkeypatch):
+    await saver.save_if_due()
+    clock.now += timedelta(days=1)
+    leave_room(monkeypatch, folder, 100)
+    with pytest.raises(EnvironmentProblem, match="too little disk space"):
+        await saver.save_if_due()
+    assert names(folder) == ["weft-20260301T120000Z.snap"]

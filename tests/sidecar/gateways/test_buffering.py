@@ -14,6 +14,7 @@ from sidecar.proxy.deadlines import on_timer
 from tests.support.data_plane.http1 import SOCKET, calling
 from tests.support.data_plane.ingress import SHOP, gateway, listener, route, rule, running_edge, trusting
 from tests.support.data_plane.proxy_engines import seconds_pass
+from tests.support.faults.short_disk import leave_room
 from tests.support.processes import free_port
 from tests.support.protocols.wire import PREFACE, dial, frame, settings, u32
 from tests.support.waiting import until
@@ -266,8 +267,12 @@ async def test_slow_uploads_are_evicted_when_temp_file_is_full(edge):
         assert (await head_of(reader)).startswith(b"HTTP/1.1 413 ")
 
 
-async def test_missing_temp_dir_fails_only_large_uploads(edge, monkeypatch, tmp_path):
-    monkeypatch.setenv("TMPDIR", str(tmp_path / "missing"))
+@pytest.mark.parametrize("fault", ["missing", "short of room"])
+async def test_unusable_temp_dir_fails_only_large_uploads(edge, monkeypatch, tmp_path, fault):
+    if fault == "missing":
+        monkeypatch.setenv("TMPDIR", str(tmp_path / "missing"))
+    else:
+        leave_room(monkeypatch, tmp_path, 0)
     monkeypatch.setattr(temp_file, "UNWRITTEN_PAGES_MAX", 2)
     assert (await edge.get("/", method="POST", data=BODY)).status == 503
     assert (await edge.get("/", method="POST", data=b"small")).body == b"small"

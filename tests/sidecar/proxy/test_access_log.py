@@ -17,6 +17,7 @@ from sidecar.telemetry.counters import ACCESS_LOG_LINES
 from sidecar.telemetry.sinks import LOG_BYTES_MAX, Sinks
 from sidecar.telemetry.stats import Telemetry
 from tests.support.data_plane.proxy_engines import Plain
+from tests.support.faults.short_disk import leave_room
 from tests.support.protocols.otlp import ended
 from tests.support.protocols.wire import END_HEADERS, END_STREAM, GRPC, HEAD_OK, HEADERS, TRAILERS_OK, frame
 from tests.support.waiting import until
@@ -167,3 +168,11 @@ async def test_background_writer_writes_each_queued_log_line(tmp_path: Path) -> 
             await until(lambda n=written: logged.counted("written") == n, "the line is written")
     finally:
         writer.cancel()
+
+
+async def test_lines_are_dropped_while_the_disk_is_short_of_room(logged, tmp_path, monkeypatch):
+    for room, lines in (10, 0), (10_000, 1):
+        leave_room(monkeypatch, tmp_path, room)
+        logged.sinks.log.offer(ended())
+        assert len(await logged.lines()) == lines
+    assert (logged.counted("written"), logged.counted("dropped")) == (1, 1)

@@ -28,6 +28,7 @@ from registry.catalog.cross_table.acl import set_acl
 from registry.catalog.tables.acl_tokens import Token
 from registry.identity.cluster_secrets import VERSION, ClusterSecrets
 from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, guarded_registry
+from tests.support.faults.short_disk import bytes_below, leave_room
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.catalog.v1.state_pb2 import SnapshotHead
 from weft_cli.commands import backup, snapshot
@@ -320,3 +321,41 @@ def test_keys_of_newer_server_are_saved_whole(tmp_path: Path, version: int) -> N
     keys = BackupKeys.parse(served, "the answer")
     BackupFiles(tmp_path, None).replace(b"snapshot", keys)
     assert (content(tmp_path)["backup.keys"], keys.is_newer) == (served, version > VERSION)
+
+
+async def test_hourly_backups_stop_before_the_room_of_the_log_and_stay_whole(
+    registry, folder, monkeypatch, capsys
+):
+    await registry.told("PUT", "/v1/kv/large", os.urandom(100_000))
+    room = 650_000
+    limit = bytes_below(folder) + room
+    leave_room(monkeypatch, folder, room)
+    assert [await back_up(registry, folder) for _ in range(3)] == [0, 0, 0]
+    before = content(folder)
+    last = await registry.told("GET", "/v1/operator/backup")
+    capsys.readouterr()
+    assert await back_up(registry, folder) == 1
+    (line,) = capsys.readouterr().err.splitlines()
+    assert f"nothing was written to {folder} (too little disk space" in line
+    assert content(folder) == before
+    assert bytes_below(folder) + 100_000 < limit, "a server's next snapshot fits too"
+    assert await registry.told("GET", "/v1/operator/backup") == last
+    assert [verify(copy) for copy in copies(folder)] == [0] * 4
+
+
+@pytest.mark.parametrize(
+    "words",
+    [["snapshot", "save"], pytest.param(["debug", "--for", "1s", "--out"], marks=pytest.mark.system)],
+    ids=" ".join,
+)
+async def test_file_without_room_is_refused_and_the_old_one_stays(
+    registry, tmp_path, monkeypatch, capsys, words
+):
+    file = tmp_path / "saved"
+    file.write_bytes(b"old")
+    leave_room(monkeypatch, tmp_path, 100)
+    options = ["--http-addr", registry.client.registry.http, "--token", MANAGEMENT]
+    assert await asyncio.to_thread(run, [*words, str(file), *options]) == 1
+    (line,) = capsys.readouterr().err.splitlines()
+    assert line.endswith("256 MiB must stay free for Weft's state); free up space")
+    assert content(tmp_path) == {"saved": b"old"}
