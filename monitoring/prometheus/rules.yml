@@ -1,5 +1,5 @@
 # Recording and alert rules for Weft. docs/operating/alerts.md explains them.
-# The thresholds assume hourly snapshots, and leaf certificates that last 72 hours.
+# The thresholds assume hourly backups, and leaf certificates that last 72 hours.
 groups:
   - name: weft-traffic
     rules:
@@ -216,8 +216,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The imports from {{ $labels.peer }} are {{ $value | humanizeDuration }} old."
+      # The gauge is 0 before the first backup, for which a new cluster gets two hours too.
       - alert: WeftSnapshotTooOld
-        expr: time() - max by (datacenter) (weft_snapshot_last_success_timestamp_seconds) > 2 * 3600
+        expr: |
+          time() - max by (datacenter) (weft_snapshot_last_success_timestamp_seconds) > 2 * 3600
+          unless on (datacenter) (
+            max by (datacenter) (weft_snapshot_last_success_timestamp_seconds) == 0
+            unless on (datacenter) max_over_time(weft_snapshot_last_success_timestamp_seconds[1d] offset 2h)
+          )
         for: 5m
         labels: {severity: warning}
         annotations:

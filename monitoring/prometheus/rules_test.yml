@@ -209,6 +209,52 @@ tests:
           - exp_labels: {severity: warning, datacenter: bad, instance: s1, limit_type: global/read}
             exp_annotations: {summary: "Clients of s1 exceed the limit global/read."}
 
+  # In "good", s1 leads until it dies after two hours. s2 restarts, and gives 0 while it replays its log.
+  # The job of "dead" runs once, and that of "never" not at all. "new" is set up in the fourth hour.
+  - name: hourly backup
+    interval: 1m
+    input_series:
+      - series: weft_snapshot_last_success_timestamp_seconds{datacenter="good", instance="s1"}
+        values: 0x16 1020x59 4620x42 stale
+      - series: weft_snapshot_last_success_timestamp_seconds{datacenter="good", instance="s2"}
+        values: 0x16 1020x59 4620x59 8220x9 _x3 0x1 8220x44 11820x59 15420x43
+      - series: weft_snapshot_last_success_timestamp_seconds{datacenter="dead", instance="s1"}
+        values: 0x16 1020x283
+      - series: weft_snapshot_last_success_timestamp_seconds{datacenter="never", instance="s1"}
+        values: 0x300
+      - series: weft_snapshot_last_success_timestamp_seconds{datacenter="new", instance="s1"}
+        values: _x200 0x56 15420x43
+    alert_rule_test:
+      - alertname: WeftSnapshotTooOld
+        eval_time: 2h
+        exp_alerts: []
+      - alertname: WeftSnapshotTooOld
+        eval_time: 2h10m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: never}
+            exp_annotations: {summary: "No snapshot was saved for two hours."}
+      - alertname: WeftSnapshotTooOld
+        eval_time: 2h32m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: dead}
+            exp_annotations: {summary: "No snapshot was saved for two hours."}
+          - exp_labels: {severity: warning, datacenter: never}
+            exp_annotations: {summary: "No snapshot was saved for two hours."}
+      - alertname: WeftSnapshotTooOld
+        eval_time: 4h16m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: dead}
+            exp_annotations: {summary: "No snapshot was saved for two hours."}
+          - exp_labels: {severity: warning, datacenter: never}
+            exp_annotations: {summary: "No snapshot was saved for two hours."}
+      - alertname: WeftSnapshotTooOld
+        eval_time: 5h
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: dead}
+            exp_annotations: {summary: "No snapshot was saved for two hours."}
+          - exp_labels: {severity: warning, datacenter: never}
+            exp_annotations: {summary: "No snapshot was saved for two hours."}
+
   - name: external chain
     interval: 1m
     input_series:

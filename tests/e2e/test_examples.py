@@ -49,7 +49,6 @@ REFUSED = {
     "weft doctor": "fix what is marked above",
     "weft acl token delete --subject ada": "nothing of ada was found",
     "weft ca install-chain": "cannot be read",  # company_ca/test_commands.py has a CA that signs
-    "weft backup verify /var/backups/weft/backup-0": "cannot be read",
     "weft snapshot restore /var/backups/weft/backup-0": "cannot be read",
     "weft snapshot restore /var/lib/weft-server/replaced/": "cannot be read",
     "weft join-token delete 0123456789abcdef": "there was no join token",
@@ -149,7 +148,7 @@ def test_documented_example_commands_run_as_expected(place: Path) -> None:
     surprises = []
     for line in EXAMPLES:
         here = re.sub(r"/var/lib/weft(-server)?", f"{place}/data", line)
-        here = re.sub(r"(?<= )(/etc/weft|/etc/systemd|/var/backups|/mnt/keys)", str(place), here)
+        here = re.sub(r"(?<= )(/etc/weft|/etc/systemd|/var/backups)", str(place), here)
         assert not re.search(r" /(var|etc|mnt|opt|run)/", here), f"{line} would touch this machine"
         if line == "weft intention create --deny web orders":  # a page has allowed this pair
             assert typed("weft intention delete web orders")[0] == 0

@@ -11,11 +11,12 @@ from tests.proving import image
 from tests.proving.booted_mesh import BootedMesh
 from tests.support.machines import hosts, nspawn_container
 from tests.support.machines.hosts import Host
-from tests.support.sources import PROJECT
+from tests.support.sources import typed
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("go")]
 RECOVERY = "operating/backup-and-recovery.md"
 BACKUP = "/var/backups/weft"
+KEYS = "/etc/weft/backup.keys"
 
 
 @pytest.fixture
@@ -28,13 +29,6 @@ def mesh() -> Iterator[BootedMesh]:
             found = BootedMesh(lan, Path(folder, "tree"), 2, ("vm",))
             found.form()
             yield found
-
-
-def typed(page: str, heading: str) -> list[str]:
-    """The blocks of commands in one section."""
-    section = (PROJECT / "docs" / page).read_text().split(f"## {heading}\n")[1].split("\n##")[0]
-    blocks = re.findall(r"^```sh\n((?s:.*?))^```|((?:^    .*\n)+)", section, re.M)
-    return [f"set -e; umask 077\n{fenced or indented}" for fenced, indented in blocks]
 
 
 def voters(mesh: BootedMesh, at: Host) -> int:
@@ -65,7 +59,7 @@ def test_documented_recovery_procedures_work_in_sequence(mesh: BootedMesh) -> No
     by_hand, cron = typed(RECOVERY, "Back up")
     first.run(by_hand)
     assert not first.run(f"env -i {cron.split(' root ')[1].replace('>', '2>&1 >')}")
-    mesh.weft(f"backup {BACKUP}")
+    mesh.weft(f"backup {BACKUP} --keys-file {KEYS}")
     assert '"Kind":"backup"' in mesh.get("/v1/operator/backup")
 
     for host in (first, second):
@@ -74,6 +68,7 @@ def test_documented_recovery_procedures_work_in_sequence(mesh: BootedMesh) -> No
     new.run(f"mkdir -p {BACKUP}")
     for file in vm.path(BACKUP).iterdir():
         new.path(f"{BACKUP}/{file.name}").write_bytes(file.read_bytes())
+    new.write(KEYS, vm.path(KEYS).read_text())
     new.write("/etc/weft/server.toml", f'bind = "{new.address}"\ninit = true\n', 0o644)
     new.run(typed(RECOVERY, "Restore into new servers")[0])
     vm.run(f"weft join {new.address}")

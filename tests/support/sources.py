@@ -2,6 +2,7 @@
 
 import ast
 import gc
+import re
 from dataclasses import dataclass
 from functools import cache, cached_property
 from pathlib import Path
@@ -100,3 +101,10 @@ def sources(*roots: str) -> tuple[Source, ...]:
 def inside(module: str, *packages: str) -> bool:
     """Is `module` one of `packages`, or within one?"""
     return any(module == package or module.startswith(package + ".") for package in packages)
+
+
+def typed(page: str, heading: str) -> list[str]:
+    """The blocks of commands in one section of the manual."""
+    section = (PROJECT / "docs" / page).read_text().split(f"## {heading}\n")[1].split("\n##")[0]
+    blocks = re.findall(r"^```sh\n((?s:.*?))^```|((?:^    .*\n)+)", section, re.M)
+    return [f"set -e; umask 077\n{fenced or indented}" for fenced, indented in blocks]

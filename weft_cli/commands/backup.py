@@ -27,12 +27,11 @@ VERIFY = "verify"
 ATTEMPTS = 3  # download attempts; the keys may rotate between fetching the snapshot and fetching the keys
 EPILOG = """
 \b
-Write a backup, with the keys on another disk:
-  weft backup /var/backups/weft --keys-file /mnt/keys/weft.keys
+Write a backup, with the keys apart from the snapshots:
+  weft backup /var/backups/weft --keys-file /etc/weft/backup.keys
 Verify it, on any machine and without a cluster:
-  weft backup verify /var/backups/weft --keys-file /mnt/keys/weft.keys
-Verify an earlier one, and go back to it:
-  weft backup verify /var/backups/weft/backup-000042-20270105T141700Z.snap
+  weft backup verify /var/backups/weft --keys-file /etc/weft/backup.keys
+Go back to an earlier one:
   weft snapshot restore /var/backups/weft/backup-000042-20270105T141700Z.snap
 """
 
@@ -54,7 +53,7 @@ def command(
 
     backup.snap is the newest backup, and each one also gets a dated copy. The last 48 copies stay, and the
     first of each of the last 30 days, within 2 GiB. The command needs a management token, and writes nothing
-    unless the keys decrypt every secret.
+    unless the keys decrypt every secret and the disk has room to spare.
 
     `weft backup verify DIR` works offline. It verifies the checksums, loads the whole state, and decrypts
     the CA's key and every token. Name a dated copy in place of DIR to verify that one.

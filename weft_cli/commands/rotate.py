@@ -26,7 +26,10 @@ POLL_S = 0.2
 # `rotate-key` gives up after this long without progress. That outlasts an election, and the leader
 # re-encrypts 1,000 tokens a second.
 STALL_S = 30.0
-NEXT = "Older copies of servers.join no longer admit servers. Make a new backup: weft backup DIR"
+NEXT = (
+    "Older copies of servers.join no longer admit servers. "
+    "Make a new backup: weft backup DIR --keys-file FILE"
+)
 
 
 @click.command("rotate-key")

@@ -22,7 +22,7 @@ from ..supervisor import exposure
 from ..views.failing_checks import format_check, is_maintenance
 from .cluster import format_span
 from .finding import Finding, Step, format_names, limit_findings, note, problem
-from .remedies import BACKUPS, Remedies, run_doctor_on
+from .remedies import BACKUP_KEYS, BACKUPS, Remedies, run_doctor_on
 
 if TYPE_CHECKING:
     from weft.answers.catalog import HealthCheck, Service
@@ -348,7 +348,7 @@ def check_server_certificate(ends: datetime, now: datetime, name: str, host: str
 def check_backup(last: LastBackup, now: datetime, remedies: Remedies, secrets_index: int = 0) -> Finding:
     """Checks that the last backup is recent and holds the current secrets. `last` comes from
     /v1/operator/backup. `secrets_index` is the Raft index of the secrets' last change."""
-    step = remedies.run_as_operator(f"backup {BACKUPS}")
+    step = remedies.run_as_operator(f"backup {BACKUPS} --keys-file {BACKUP_KEYS}")
     if not last["Time"]:
         return note("the cluster has no backup yet", step)
     age = now - datetime.fromisoformat(last["Time"])

@@ -14,6 +14,7 @@ SERVER_STATE = "/var/lib/private/weft-server"  # the real directory; DATA_DIR is
 MANAGEMENT_TOKEN = f"{DATA_DIR}/keys/management.token"
 SERVERS_JOIN = "/etc/weft/server/servers.join"
 BACKUPS = "/var/backups/weft"
+BACKUP_KEYS = "/etc/weft/backup.keys"
 NEW_MACHINE = "the new machine"
 
 

@@ -21,6 +21,7 @@ from ...catalog.tables.checks import CHECKS, CRITICAL, STATUSES
 from ...catalog.tables.config_entries import CONFIG_ENTRIES
 from ...catalog.tables.intentions import INTENTIONS
 from ...catalog.tables.kv import KV
+from ...catalog.tables.last_backup import LAST_BACKUP
 from ...catalog.tables.nodes import NODES
 from ...catalog.tables.peer_health import import_age_ms
 from ...catalog.tables.peerings import established_peers
@@ -182,8 +183,8 @@ def _mesh_metrics(call: Call, state: State) -> Iterator[Family]:
     yield single_metric(
         "weft.mesh.audited_calls", "counter", "Calls that only the audit mode let pass.", audited
     )
-    if saver := server.saver:
-        yield _gauge("weft.snapshot.last_success_timestamp_seconds", "Newest snapshot, or 0.", saver.saved_at)
+    saved_s = server.saver.saved_at if server.saver else state[LAST_BACKUP].time_ms / 1000
+    yield _gauge("weft.snapshot.last_success_timestamp_seconds", "Newest snapshot or backup, or 0.", saved_s)
     ends = x509.load_pem_x509_certificate(server.tls.key_and_chain()[1]).not_valid_after_utc.timestamp()
     yield _gauge("weft.server.certificate_expiry_timestamp_seconds", "TLS certificate expiry time.", ends)
     if root := active_root(state):

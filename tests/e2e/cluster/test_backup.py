@@ -1,7 +1,10 @@
 """A cluster that `--init` made loses all servers twice, and comes back from its backups at new addresses."""
 
 import json
+import os
+import shlex
 import subprocess
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -12,11 +15,13 @@ import pytest
 from tests.support.forking import WEFT
 from tests.support.processes import free_port
 from tests.support.real_processes.servers import Server
+from tests.support.sources import typed
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft_cli.program import run
 
 DATACENTER = "west"
+RECOVERY = "operating/backup-and-recovery.md"
 
 
 class ServerStarter:
@@ -118,3 +123,47 @@ def test_restored_cluster_can_rotate_back_up_and_restore_again(site: ServerStart
     assert works(server, services)
     eventually(lambda: works(server, newest) and not works(server, held), "the newer token stays")
     assert server.call("GET", "/v1/agent/connect/ca/leaf/web", token=newest)[0] == 200
+
+
+def backed_up_at(server):
+    _, _, text = server.call("GET", "/v1/agent/metrics", token=key(server, "management.token"))
+    gauges = {row["Name"]: row["Value"] for row in json.loads(text)["Gauges"]}
+    return gauges["weft.snapshot.last_success_timestamp_seconds"]
+
+
+def test_manuals_hourly_backup_keeps_the_keys_apart_is_watched_and_restores(site):
+    def type_at(server, commands):
+        """Returns the errors that cron would mail."""
+        commands = commands.replace("/opt/weft/bin/", "").replace("/var/lib/weft-server", str(server.data))
+        for path in "/etc/weft", "/var/backups":
+            commands = commands.replace(path, f"{site.folder}{path}")
+        script = f'weft() {{ {shlex.join(map(str, WEFT))} "$@"; }}\n{commands}'
+        environment = os.environ | {"WEFT_HTTP_ADDR": server.told["http"]}
+        done = subprocess.run(
+            ["sh", "-ec", script], env=environment, capture_output=True, text=True, timeout=60
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stderr
+
+    by_hand, cron = typed(RECOVERY, "Back up")
+    install_keys, _, restore = typed(RECOVERY, "Restore into new servers")[0].strip().splitlines()[-3:]
+    old = site.server("old", "--init")
+    eventually(lambda: key(old, "agents.join"), "--init has made its tokens")
+    assert backed_up_at(old) == 0
+    type_at(old, by_hand)
+    assert weft(old, "kv", "put", "kept", "yes") == 0
+    began = time.time()
+    assert not type_at(old, cron.split(" root ")[1])
+    assert {path.suffix for path in (site.folder / "var/backups/weft").iterdir()} == {".snap"}
+    saved_at = backed_up_at(old)
+    assert began <= saved_at <= time.time()
+    old.stop()
+    old.start()
+    eventually(lambda: backed_up_at(old) == saved_at, "the time outlasts a restart")
+    old.kill()
+
+    type_at(old, install_keys)
+    new = site.server("new", "--init", "--join-file", site.folder / "etc/weft/server/servers.join")
+    eventually(lambda: key(new, "agents.join"), "--init has made its tokens")
+    type_at(new, restore)
+    assert new.call("GET", "/v1/kv/kept", token=key(old, "management.token"))[0] == 200
