@@ -77,8 +77,8 @@ class RestoreWidens(RestoreRefused):
 class RestoreRevives(RestoreRefused):
     def __init__(self, secrets: Sequence[object]) -> None:
         super().__init__(
-            "nothing was restored: until all servers are upgraded, a restore revives revoked secrets. Finish "
-            "the upgrade, or restore with --revive-secrets (in the API: ?revive-secrets). These would work "
+            "nothing was restored: the restore would revive revoked secrets. To accept that, restore with "
+            "--revive-secrets (in the API: ?revive-secrets). These would work "
             f"again: {_list_within(secrets, 3600)}"
         )
 
