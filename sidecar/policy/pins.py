@@ -71,7 +71,10 @@ class PinPicker[H: Host]:
         return balance(untried) if untried else None
 
     def last_resort(self, instance_key: str) -> H | None:
-        """Returns the instance whatever its health, since the caller would have dialled it."""
+        """Returns the instance whatever its health, since the caller would have dialled it.
+
+        An instance that may be on a dead machine must answer first, or else the call would hang there.
+        """
         own = self._hosts.get(instance_key)
         if own is None or not own.health.is_reachable or own.health.state is State.UNKNOWN:
             return None

@@ -18,7 +18,7 @@ from ..policy.failures import NO_RESPONSE, no_instance_reply
 from ..policy.instance_health import LONG_AGO
 from ..policy.instance_wait import PAUSE_S
 from ..policy.picker import NoInstance, Picker
-from ..policy.pins import PinPicker
+from ..policy.pins import Pin, PinPicker
 from ..policy.results import Result, Verdict
 from ..policy.retry import NO_RETRY
 from . import idle_streams, pinned, pool_states
@@ -118,8 +118,7 @@ class TargetPool(Pool):
         """Queues the request for `endpoint`. If that is None, the request fails over, waits or fails."""
         choice = endpoint or self._pick_elsewhere(exchange)
         if pin := pinned.pin_of(exchange):
-            picked = choice if isinstance(choice, Endpoint) else None
-            choice = pinned.narrow(exchange, pin, picked, None) or (NoInstance.FAIL if picked else choice)
+            choice = self._pick_pinned(exchange, pin, choice)
         if isinstance(choice, Endpoint):
             if choice.pool is not self:
                 self.series.failovers += 1
@@ -134,6 +133,18 @@ class TargetPool(Pool):
     def _pick_elsewhere(self, exchange: Exchange) -> Endpoint | NoInstance:
         self._dial_unknown()
         return self.picker.pick_elsewhere(hash_of(exchange), exchange.started, self.outbox.clock())
+
+    def _pick_pinned(
+        self, exchange: Exchange, pin: Pin, usual: Endpoint | NoInstance
+    ) -> Endpoint | NoInstance:
+        """Decides on a request to a row of the catalog. `usual` is the decision for an ordinary request."""
+        self.unknown.dial()  # a stand-in may be unknown, while instances with other tags are live
+        picked = usual if isinstance(usual, Endpoint) else None
+        if chosen := pinned.narrow(exchange, pin, picked, None):
+            return chosen
+        if any(pool.unknown.ask(pin.instance_key) for pool in (self, *self.failover)):
+            return NoInstance.WAIT
+        return NoInstance.FAIL if picked else usual
 
     def unreachable_reason(self) -> str:
         """Returns why healthy instances are unreachable, or "". Only `PeerPool` ever has a reason."""

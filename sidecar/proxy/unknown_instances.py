@@ -7,9 +7,11 @@ the pool probes its connections to such an instance, and dials in the background
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from weft.protocol.instance_states import State
+
 from ..h2 import probes
 from ..policy.instance_health import LONG_AGO
-from ..policy.instance_wait import PAUSE_S
+from ..policy.instance_wait import PAUSE_S, RESTART_WAIT_S
 from .endpoint import Endpoint
 
 if TYPE_CHECKING:
@@ -18,6 +20,7 @@ if TYPE_CHECKING:
 DIALS_MAX = 16  # at once; a handshake takes a few milliseconds of the event loop
 REDIAL_S_MIN = 0.25
 REDIAL_S_MAX = 300.0
+DEMAND_S = 10.0  # after so long without a call for an instance, its silence is too old to fail the next one
 
 
 @dataclass(slots=True)
@@ -28,6 +31,15 @@ class _Dials:
     next_at: float = LONG_AGO
 
 
+@dataclass(slots=True)
+class _Demand:
+    """A run of calls that only one instance may take, during which it has not answered."""
+
+    first_at: float
+    last_at: float
+    dialled_at: float = LONG_AGO
+
+
 class UnknownInstances:
     """Only a pool that has calls dials. A transparent proxy has a pool for each service that it may call."""
 
@@ -35,6 +47,7 @@ class UnknownInstances:
         self._pool = pool
         self._unknown: list[Endpoint] = []
         self._dials: dict[Endpoint, _Dials] = {}
+        self._demands: dict[Endpoint, _Demand] = {}
         self._calls = 0  # the pool's count at the last tick
         self._dialled_at = LONG_AGO
 
@@ -44,6 +57,9 @@ class UnknownInstances:
         self._unknown = [endpoint for endpoint in self._pool.endpoints.values() if endpoint.health.is_unknown]
         self._dials = {
             endpoint: self._dials[endpoint] for endpoint in self._unknown if endpoint in self._dials
+        }
+        self._demands = {
+            endpoint: self._demands[endpoint] for endpoint in self._unknown if endpoint in self._demands
         }
         if new := [endpoint for endpoint in self._unknown if endpoint not in before]:
             for endpoint in new:
@@ -100,6 +116,24 @@ class UnknownInstances:
             dials.next_at = now + pause_s * (1 + self._pool.random() / 2)
         return has_untried
 
+    def ask(self, instance_key: str) -> bool:
+        """Dials an unknown instance for a call that no other may take. Returns whether the call should wait.
+
+        Calls wait as long as for a restart, and share that deadline. Later ones fail at once, but still dial.
+        """
+        endpoint = self._pool.endpoints.get(instance_key)
+        if endpoint is None or endpoint.health.state is not State.UNKNOWN:
+            return False
+        now = self._pool.outbox.clock()
+        demand = self._demands.get(endpoint)
+        if demand is None or now - demand.last_at > DEMAND_S:
+            demand = self._demands[endpoint] = _Demand(first_at=now, last_at=now)
+        demand.last_at = now
+        if not endpoint.all_conns() and now - demand.dialled_at >= REDIAL_S_MIN:
+            demand.dialled_at = now
+            self._pool.connector.connect_ahead(endpoint)
+        return now < demand.first_at + RESTART_WAIT_S
+
     def _is_due(self, endpoint: Endpoint, now: float) -> bool:
         dials = self._dials.get(endpoint)
         return not (endpoint.connecting or endpoint.all_conns()) and (dials is None or now >= dials.next_at)
@@ -117,6 +151,7 @@ class UnknownInstances:
         was_eligible = endpoint.health.is_eligible
         endpoint.health.on_heard_from(self._pool.outbox.clock())
         self._dials.pop(endpoint, None)
+        self._demands.pop(endpoint, None)
         return not was_eligible
 
     def _count_calls(self) -> int:

@@ -13,6 +13,7 @@ from tests.support.control_plane.changes import entry
 from tests.support.data_plane.ingress import definition
 from tests.support.processes import free_port
 from tests.support.waiting import until
+from tests.traffic.fleet import Fleet
 from tests.traffic.traffic_mesh import App
 from weft.protocol.features import ROWS, SIDECAR_FEATURES
 from weft.protocol.rows import Row, Rows, likeness_of
@@ -91,6 +92,13 @@ async def site(mesh):
     return made
 
 
+@pytest.fixture
+async def fleet(site):
+    made = Fleet(site.mesh)
+    await made.place("pqr")
+    return made
+
+
 async def test_each_row_leads_to_its_own_instance_and_port(site):
     for row in "pqr":
         assert (await site.served(row), await site.served(row, listener=1)) == ({row}, {row.upper()})
@@ -164,6 +172,69 @@ async def test_fail_over_takes_the_calls_of_rows(site):
     for name in "pqr":
         await site.change(f"maintenance/{name}?enable=true")
     assert (await site.served("p"), await site.served("p", listener=1)) == ({"c"}, {"C"})
+
+
+@pytest.mark.parametrize("lost", ["p", "pqr"])
+@pytest.mark.parametrize("is_connected", [False, True])
+async def test_row_leads_to_its_instance_while_the_agent_is_lost(site, fleet, lost, is_connected):
+    if is_connected:
+        assert await site.call("p") == "p"
+        await asyncio.sleep(10)
+    await fleet.declare("unknown", lost)
+    assert (await site.served("p"), await site.served("p", listener=1)) == ({"p"}, {"P"})
+
+
+async def test_tcp_connection_to_a_row_arrives_while_the_agent_is_lost(site, fleet):
+    await fleet.declare("unknown", "p")
+    assert await site.dial(HOSTS["p"]) == "p"
+
+
+async def test_instance_whose_agent_is_lost_stands_in_once_it_has_answered(site, fleet):
+    await fleet.declare("unknown", "r")
+    await site.change("deregister/q")
+    await site.call("q")
+    await asyncio.sleep(0.1)
+    assert await site.served("q") == {"r"}
+
+
+async def test_call_to_a_row_waits_for_a_sidecar_that_restarts_while_the_agent_is_lost(site, fleet):
+    fleet.machines["p"].kill()
+    await fleet.declare("unknown", "p")
+    asyncio.get_running_loop().call_later(1.2, setattr, fleet.machines["p"], "dead", False)
+    assert await site.call("p") == "p"
+
+
+@pytest.mark.parametrize("is_connected", [False, True])
+async def test_calls_to_a_dead_machine_fail_at_once_until_it_returns(
+    site, fleet, virtual_clock, is_connected
+):
+    if is_connected:
+        assert await site.call("p") == "p"
+    for name in "pq":
+        fleet.machines[name].die("silently")
+    await asyncio.sleep(4)
+    await fleet.declare("unknown", "pq")
+    with virtual_clock.within(0.1):
+        assert await site.served("q") == {"r"}
+    with virtual_clock.within(3):
+        assert {await site.call("p") for _ in range(3)} == {NO_ANSWER}
+    for _ in range(4):
+        await asyncio.sleep(5)
+        with virtual_clock.within(0.1):
+            assert await site.call("p") == NO_ANSWER
+    fleet.machines["p"].flowing.set()
+    await asyncio.sleep(0.1)
+    assert await site.call("p") == "p"
+
+
+async def test_rare_call_finds_a_machine_that_has_returned(site, fleet):
+    fleet.machines["p"].kill()
+    await fleet.declare("unknown", "p")
+    for pause_s in (40, 11):  # after the second call, ordinary calls would not dial for 20 s
+        assert await site.call("p") == NO_ANSWER
+        await asyncio.sleep(pause_s)
+    fleet.machines["p"].dead = False
+    assert await site.call("p") == "p"
 
 
 async def test_pin_ends_with_its_connection(site):

@@ -6,12 +6,14 @@ from dataclasses import astuple, replace
 import pytest
 
 from sidecar.config.traffic import EjectionPolicy, Gateway, RetryOn, RetryPolicy
+from sidecar.policy.pins import Pin
 from sidecar.proxy import peer_connector
 from tests.support.data_plane.cross_cluster_proxies import ANY, WEST, Border, served_by
-from tests.support.data_plane.proxy_engines import NOWHERE
-from tests.support.data_plane.scripted import Peer, refuses, serves, silent, status_of
-from tests.support.protocols.wire import HEAD_OK
+from tests.support.data_plane.proxy_engines import NOWHERE, outbound_port
+from tests.support.data_plane.scripted import Calls, Peer, refuses, serves, silent, status_of
+from tests.support.protocols.wire import HEAD_OK, dial
 from tests.support.waiting import until
+from weft.protocol.rows import UNLIKE_ANY
 
 RETRY = RetryPolicy(2, frozenset((RetryOn.UNAVAILABLE,)))
 TOUCHY = EjectionPolicy(consecutive_failures=1, max_percent=100)
@@ -304,6 +306,27 @@ async def test_unknown_instances_behind_an_unhealthy_gateway_get_calls_if_they_a
     pool = border.web.pools[WEST]
     assert [it["state"] for it in pool.status()["instances"]] == ["unchecked", *["unknown"] * 3]
     assert (len(peers[0].seen), pool.series.retries, pool.unreachable_reason()) == (10, 0, "")
+
+
+@pytest.mark.parametrize("is_away_at_first", [False, True])
+async def test_call_to_a_row_reaches_its_instance_while_the_agent_is_lost(border: Border, is_away_at_first):
+    (chosen, other), target = await west(border, 2, gateways=1, at=NOWHERE.port)
+    lost = replace(target.instances[0], healthy=False, is_unknown=True)
+    await border.call(replace(target, instances=(lost, target.instances[1])))
+    border.web.outbound[target.destination].find_pin = lambda _: Pin(target.destination, lost.key, UNLIKE_ANY)
+    wire = await dial(outbound_port(border.web, target.destination))
+    border.closing.callback(wire.close)
+    calls = Calls(wire)
+    if is_away_at_first:
+        port = border.routes.pop(lost.sni)
+        for _ in range(20):
+            assert await calls.status() == "14"
+            await asyncio.sleep(1)
+        border.routes[lost.sni] = port
+        await calls.status()  # it causes a dial
+        await asyncio.sleep(0.1)
+    assert served_by(await calls.many(10)) == {"west": 10}
+    assert len(chosen.seen) >= 10 and not other.seen
 
 
 @pytest.mark.parametrize("is_stale", [True, False])
