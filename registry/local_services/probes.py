@@ -3,22 +3,18 @@
 import asyncio
 import errno
 import os
-from base64 import b64encode
 from collections.abc import Awaitable, Callable, Collection
 from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
 
 import orjson
 import structlog
-from multidict import CIMultiDict
-from yarl import URL
 
 from weft.host.shortage import is_shortage, raise_if_short_of_sockets
 from weft.kernel.addresses import is_ip, join_host_port, split_host_port
-from weft.kernel.outgoing import http1
-from weft.kernel.outgoing.http1 import BadResponse
-from weft.probing import http2
-from weft.probing.rules import AGENT, HTTP_FIELDS, ProbeResult
+from weft.kernel.outgoing.http1 import BadResponse, Streams
+from weft.probing import http1, http2
+from weft.probing.rules import AGENT, ProbeResult
 from weft.protocol.check_kinds import PROBED, SCRIPT
 from weft.telemetry.logs import without_secrets
 
@@ -38,8 +34,6 @@ log = structlog.get_logger(__name__)
 OUTPUT_BYTES_MAX = 4096  # enough for a person to read; the rest of a body is not received
 PROBES_AT_ONCE_MAX = 64  # bounds sockets and memory
 SCRIPTS_AT_ONCE_MAX = 16  # bounds the child processes
-_REDIRECTS = (301, 302, 303, 307, 308)
-_CREDENTIALS = ("Authorization", "Proxy-Authorization", "Cookie")
 
 
 class Prober:
@@ -75,17 +69,17 @@ class Prober:
         *preferred, last = map_to_loopback(check)
         names = frozenset(host for host in (_host(last), *hosts) if not is_ip(host))
         async with self._slots.setdefault(names, asyncio.Semaphore(PROBES_AT_ONCE_MAX)):
+            deadline = asyncio.get_running_loop().time() + timeout_s
             try:
-                async with asyncio.timeout(timeout_s):
-                    run_probe = PROBES[check.type]
+                async with asyncio.timeout_at(deadline):
                     policy = await address_policy(check, hosts)
-                    for definition in preferred:
-                        try:
-                            return await run_probe(definition, policy)
-                        except OSError as error:  # if nothing listens there, try the next loopback address
-                            if is_shortage(error):
-                                raise
-                    return await run_probe(last, policy)
+                for definition in preferred:
+                    try:
+                        return await _probe_by(deadline, check.type, definition, policy)
+                    except OSError as error:  # if nothing listens there, try the next loopback address
+                        if is_shortage(error) or isinstance(error, TimeoutError):
+                            raise
+                return await _probe_by(deadline, check.type, last, policy)
             except TimeoutError:
                 return CheckResult(CRITICAL, f"timed out after {timeout_s:g} s")
 
@@ -96,49 +90,35 @@ class Prober:
             return await run_script(definition)
 
 
-async def _probe_http(definition: CheckDefinition, policy: AddressPolicy) -> CheckResult:
+async def _probe_by(
+    deadline: float, kind: str, definition: CheckDefinition, policy: AddressPolicy
+) -> CheckResult:
+    """Runs one probe. Raises TimeoutError if it has no result by `deadline`."""
+    if kind == "http":  # it keeps the deadline itself, because its status counts even if the body is late
+        return await _probe_http(definition, policy, deadline)
+    async with asyncio.timeout_at(deadline):
+        return await PROBES[kind](definition, policy)
+
+
+async def _probe_http(definition: CheckDefinition, policy: AddressPolicy, deadline: float) -> CheckResult:
+    def connect_to(origin: http1.Origin) -> Awaitable[Streams]:
+        target = join_host_port(origin.host, origin.port)
+        return connect(target, policy, definition, alpn="http/1.1" if origin.is_tls else None)
+
     method = definition.method.upper() or "GET"
-    summary = f"HTTP {method} {without_secrets(definition.http)}"
-    url = URL(definition.http)
-    body = definition.body.encode()
     given: dict[str, list[str]] = orjson.loads(definition.header_json) if definition.header_json else {}
-    headers = CIMultiDict((name, value) for name, values in given.items() for value in values)
-    for _ in range(1 + AGENT.redirects_max):
-        if url.scheme not in ("http", "https") or not url.raw_host:
-            raise BadResponse("redirected to a location that is no http:// or https:// URL")
-        if url.user or url.password:
-            secret = f"{url.user or ''}:{url.password or ''}".encode("latin-1")
-            headers["Authorization"] = f"Basic {b64encode(secret).decode()}"
-        target = join_host_port(url.raw_host, url.port or 0)
-        head = http1.encode_head(f"{method} {url.raw_path_qs}", _with_defaults(headers, method, url, body))
-        opening = connect(target, policy, definition, alpn="http/1.1" if url.scheme == "https" else None)
-        async with http1.exchange(opening, head + body) as response:
-            status = response.status
-            location = response.fields.get(b"location")
-            if status not in _REDIRECTS or not location or definition.disable_redirects:
-                shown = await response.read_body(definition.output_bytes_max or OUTPUT_BYTES_MAX)
-                output = f"{summary}: {status} {response.reason} Output: {shown.decode(errors='replace')}"
-                failure = WARNING if status in AGENT.warning else CRITICAL
-                return CheckResult(PASSING if status in AGENT.passing else failure, output)
-        if (status == 303 and method != "HEAD") or (status < 303 and method == "POST"):
-            method = "GET"
-            body = b""
-            headers.popall("Content-Length", None)
-        before = url
-        url = url.join(URL(location.decode(errors="replace")))
-        if (url.scheme, url.raw_host, url.port) != (before.scheme, before.raw_host, before.port):
-            for name in _CREDENTIALS:
-                headers.popall(name, None)
-    raise BadResponse(f"more than {AGENT.redirects_max} redirects")
-
-
-def _with_defaults(headers: CIMultiDict[str], method: str, url: URL, body: bytes) -> CIMultiDict[str]:
-    """There is no Accept-Encoding, because the body is shown without decompression."""
-    fields = CIMultiDict(Host=url.host_port_subcomponent or "", Accept="*/*", **HTTP_FIELDS)
-    if body or method in ("POST", "PUT", "PATCH"):
-        fields.update({"Content-Type": "application/octet-stream", "Content-Length": str(len(body))})
-    fields.update(headers)
-    return fields
+    fields = tuple((name, value) for name, values in given.items() for value in values)
+    answer = await http1.probe(
+        http1.Request(definition.http, method, fields, definition.body.encode()),
+        connect_to,
+        deadline,
+        body_bytes_max=definition.output_bytes_max or OUTPUT_BYTES_MAX,
+        redirects_max=0 if definition.disable_redirects else AGENT.redirects_max,
+    )
+    summary = f"HTTP {method} {without_secrets(definition.http)}: {answer.status} {answer.reason}"
+    output = f"{summary} Output: {answer.body.decode(errors='replace')}"
+    failure = WARNING if answer.status in AGENT.warning else CRITICAL
+    return CheckResult(PASSING if answer.status in AGENT.passing else failure, output)
 
 
 def _format_error(error: Exception, definition: CheckDefinition) -> str:
@@ -191,11 +171,10 @@ async def _probe_grpc(definition: CheckDefinition, policy: AddressPolicy) -> Che
 
 
 PROBES: dict[str, Callable[[CheckDefinition, AddressPolicy], Awaitable[CheckResult]]] = {
-    "http": _probe_http,
     "tcp": _probe_tcp,
     "udp": probe_udp,
     "grpc": _probe_grpc,
     "h2ping": _probe_h2ping,
     "os_service": lambda definition, _: probe_os_service(definition),
 }
-"""One for each kind in PROBED."""
+"""One for each kind in PROBED, except HTTP."""

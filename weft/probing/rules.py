@@ -6,7 +6,6 @@ from typing import NamedTuple
 from ..kernel.grpc_status import STATUSES
 from .grpc_health import serving_status
 
-HTTP_FIELDS = {"User-Agent": "Weft Health Check", "Connection": "close"}
 _UNAVAILABLE, _RESOURCE_EXHAUSTED = map(STATUSES.index, ("UNAVAILABLE", "RESOURCE_EXHAUSTED"))
 
 
@@ -39,7 +38,7 @@ class HttpRule(NamedTuple):
         return ProbeResult.PASSED if status in self.passing else failure_of(status)
 
 
-AGENT = HttpRule(range(200, 300), warning=(429,), redirects_max=2)  # Consul's statuses
+AGENT = HttpRule(range(200, 300), warning=(429,), redirects_max=9)  # Consul's, which stops at ten requests
 SUPERVISOR = HttpRule(range(200, 300))
 SIDECAR = HttpRule(range(200, 400))
 

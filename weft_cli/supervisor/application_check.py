@@ -13,17 +13,16 @@ from weft.host.own_address import address_family
 from weft.host.shortage import is_shortage, raise_if_short_of_sockets
 from weft.kernel import dialling
 from weft.kernel.addresses import is_loopback, join_host_port
-from weft.kernel.outgoing import http1
 from weft.kernel.outgoing.http1 import BadResponse
-from weft.probing import http2
-from weft.probing.rules import HTTP_FIELDS, SUPERVISOR, ProbeResult
+from weft.probing import http1, http2
+from weft.probing.rules import SUPERVISOR, ProbeResult
 
 from .core import HealthResult
 
 LOOPBACK = ("127.0.0.1", "::1")
 CONNECT_S = 1.0
 CHECK_TIMEOUT_S = 4.0  # the timeout of each check; HTTP and gRPC together must fit well within the TTL
-BODY_BYTES_MAX = 1024 * 1024
+BODY_BYTES_MAX = 1024 * 1024  # read only because an application may log an error if its client leaves early
 
 Find = Callable[[int], list[Listener]]
 """Replaces `listeners`, so that the steps of one check can share a look-up."""
@@ -131,25 +130,22 @@ def _can_connect(host: str, port: int) -> bool:
 
 
 async def _check_http(host: str, port: int, path: str) -> HealthResult:
-    request = http1.encode_head(f"GET {path}", {"Host": join_host_port(host, port), **HTTP_FIELDS})
-    response = None
     try:
-        async with (
-            asyncio.timeout(CHECK_TIMEOUT_S),
-            http1.exchange(dialling.open_connection(host, port), request) as response,
-        ):
-            await response.read_body(BODY_BYTES_MAX)
+        answer = await http1.probe(
+            http1.Request(f"http://{join_host_port(host, port)}{path}"),
+            lambda origin: dialling.open_connection(origin.host, origin.port),
+            asyncio.get_running_loop().time() + CHECK_TIMEOUT_S,
+            body_bytes_max=BODY_BYTES_MAX,
+            redirects_max=SUPERVISOR.redirects_max,
+        )
+    except TimeoutError:
+        return _verdict(ProbeResult.UNSERVED, f"GET {path}: no response within {CHECK_TIMEOUT_S:g} s", host)
     except (OSError, BadResponse) as error:
         if is_shortage(error):
             raise
-        if response is None and isinstance(error, TimeoutError):
-            return _verdict(
-                ProbeResult.UNSERVED, f"GET {path}: no response within {CHECK_TIMEOUT_S:g} s", host
-            )
-        if response is None:
-            why = error if isinstance(error, BadResponse) else "no response on the connection"
-            return _verdict(ProbeResult.FAILED, f"GET {path}: {why}", host)
-    return _verdict(SUPERVISOR.judge(response.status), f"GET {path}: {response.status}", host)
+        why = error if isinstance(error, BadResponse) else "no response on the connection"
+        return _verdict(ProbeResult.FAILED, f"GET {path}: {why}", host)
+    return _verdict(SUPERVISOR.judge(answer.status), f"GET {path}: {answer.status}", host)
 
 
 async def _check_grpc(host: str, port: int, service: str) -> HealthResult:

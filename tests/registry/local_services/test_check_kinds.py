@@ -22,7 +22,7 @@ def test_kind_has_a_probe_and_is_shown_under_its_documented_key(kind):
     check = check_of(kind, "10.0.0.1")
     shown = render_catalog_check(check, State())
     assert (shown["Type"], shown["Definition"]) == (kind.name, {kind.key: check.definition.target(kind)})
-    assert kind.name in PROBES
+    assert kind.name in (*PROBES, "http")
     assert kind.key in Probe.__annotations__
 
 

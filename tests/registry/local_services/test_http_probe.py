@@ -17,7 +17,7 @@ CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
 
 
 @asynccontextmanager
-async def saying(*responses, closes=False):
+async def saying(*responses, closes=False, delay_s=0):
     """Gives its URL, and the requests so far. It repeats the last response."""
     asked = []
     ended = []
@@ -27,6 +27,7 @@ async def saying(*responses, closes=False):
             head = await reader.readuntil(b"\r\n\r\n")
             length = re.search(rb"Content-Length: (\d+)", head)
             asked.append((head + await reader.readexactly(int(length[1]) if length else 0)).decode())
+            await asyncio.sleep(delay_s)
             writer.write(responses[min(len(asked), len(responses)) - 1])
             if not closes:
                 await reader.read()
@@ -49,9 +50,11 @@ def redirect(status, location):
         (CHUNKED + b"1;a=b\r\no\r\nA\r\n0123456789\r\n0\r\n\r\n", False, PASSING, "Output: o0123456789"),
         (b"HTTP/1.0 200\nA: b\n\nbare", True, PASSING, "200  Output: bare"),
         (b"HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 204 None\r\n\r\n", False, PASSING, "204 None Output: "),
-        (OK + b"Content-Length: 9\r\n\r\ncut", True, CRITICAL, "closed before the end of the response"),
-        (OK + b"Content-Length: 9\r\n\r\nslow", False, CRITICAL, "timed out after 5 s"),
-        (CHUNKED + b"-1\r\n", False, CRITICAL, "an invalid chunk"),
+        (OK + b"A: b\r\n", True, CRITICAL, "closed before the end of the response"),
+        (OK + b"A: b\r\n", False, CRITICAL, "timed out after 5 s"),
+        (b"HTTP/1.1 100 Continue\r\n\r\n", False, CRITICAL, "timed out after 5 s"),
+        (b"HTTP/1.1 101 Switching\r\n\r\n" + EMPTY, False, CRITICAL, "101 Switching Output: "),
+        (b"HTTP/1.1 302 Found\r\n\r\nnowhere", True, CRITICAL, "302 Found Output: nowhere"),
         (b"SSH-2.0-OpenSSH\r\n", False, CRITICAL, "the response is not HTTP/1.1"),
         (redirect(302, "ftp://127.0.0.1/"), False, CRITICAL, "no http:// or https:// URL"),
     ],
@@ -98,14 +101,53 @@ async def test_request_has_given_headers_body_and_credentials():
     assert "p%40ss" not in outcome.output
 
 
+async def test_authorization_header_wins_over_the_user_of_the_url():
+    headers = orjson.dumps({"authorization": ["Bearer mine"]})
+    async with saying(EMPTY) as (url, asked), prober() as probe:
+        await probe("http", http=url.replace("//", "//me:secret@"), header_json=headers)
+    assert re.findall(r"(?i)authorization: (.*)\r", asked[0]) == ["Bearer mine"]
+
+
 @pytest.mark.parametrize(
-    ("status", "method", "then"),
-    [(301, "POST", "GET"), (302, "PUT", "PUT"), (303, "PUT", "GET"), (307, "POST", "POST")],
+    ("statuses", "method", "then", "has_body"),
+    [
+        ((301,), "POST", "GET", False),
+        ((302,), "PUT", "GET", False),
+        ((302,), "GET", "GET", False),
+        ((303,), "DELETE", "GET", False),
+        ((303,), "HEAD", "HEAD", False),
+        ((307,), "POST", "POST", True),
+        ((308,), "PUT", "PUT", True),
+        ((302, 307), "POST", "GET", False),
+    ],
 )
-async def test_redirect_keeps_the_body_only_with_the_method(status, method, then):
-    async with saying(redirect(status, "b?c"), EMPTY) as (url, asked), prober() as probe:
-        assert (await probe("http", http=f"{url}/a/", method=method, body="{}")).status == PASSING
-    assert (asked[1].startswith(f"{then} /a/b?c "), asked[1].endswith("{}")) == (True, then == method)
+async def test_only_307_and_308_repeat_method_and_body(statuses, method, then, has_body):
+    headers = orjson.dumps({"Content-Type": ["application/json"]})
+    redirects = [redirect(status, "bä?c#d") for status in statuses]
+    async with saying(*redirects, EMPTY) as (url, asked), prober() as probe:
+        outcome = await probe("http", http=f"{url}/a/", method=method, body="{}", header_json=headers)
+    assert outcome.status == PASSING
+    assert asked[-1].startswith(f"{then} /a/b%C3%A4?c ")
+    assert (asked[-1].endswith("{}"), "Content-" in asked[-1]) == (has_body, has_body)
+
+
+async def test_given_host_follows_only_a_relative_location():
+    headers = orjson.dumps({"Host": ["shop.example"]})
+    async with (
+        saying(EMPTY) as (other, asked_other),
+        saying(redirect(302, "/same"), redirect(302, other)) as (url, asked),
+        prober() as probe,
+    ):
+        await probe("http", http=url, header_json=headers)
+    hosts = re.findall(r"Host: (.*)\r", "".join(asked + asked_other))
+    assert hosts == ["shop.example", "shop.example", other.removeprefix("http://")]
+
+
+async def test_redirects_share_one_time_limit(virtual_clock):
+    async with saying(redirect(302, "/"), delay_s=2) as (url, asked), prober() as probe:
+        with virtual_clock.within(5.1):
+            outcome = await probe("http", http=url)
+    assert (outcome.status, outcome.output, len(asked)) == (CRITICAL, "timed out after 5 s", 3)
 
 
 async def test_redirect_to_another_origin_drops_credentials():
@@ -119,7 +161,12 @@ async def test_redirect_to_another_origin_drops_credentials():
     assert [it.count("secret") for it in (*asked, *asked_other)] == [2, 2, 0]
 
 
-@pytest.mark.parametrize(("is_disabled", "requests"), [(False, 3), (True, 1)])
+async def test_nine_redirects_are_followed():
+    async with saying(*[redirect(302, "/")] * 9, EMPTY) as (url, _), prober() as probe:
+        assert (await probe("http", http=url)).status == PASSING
+
+
+@pytest.mark.parametrize(("is_disabled", "requests"), [(False, 10), (True, 1)])
 async def test_redirects_are_limited(is_disabled, requests):
     async with saying(redirect(302, "/")) as (url, asked), prober() as probe:
         outcome = await probe("http", http=url, disable_redirects=is_disabled)

@@ -6,12 +6,11 @@ BadResponse.
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Awaitable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
+from contextlib import asynccontextmanager, suppress
 from typing import NamedTuple
 
 from ..errors import WeftError
-from .bodies import read_up_to
 
 HEAD_BYTES_MAX = 64 * 1024  # also the reader's limit for a line
 
@@ -30,16 +29,26 @@ class Response(NamedTuple):
 
     async def read_body(self, limit: int) -> bytes:
         """Returns the start of the body. A server may log an error if its client leaves without it."""
+        body = bytearray()
+        await self.read_body_into(body, limit)
+        return bytes(body)
+
+    async def read_body_into(self, body: bytearray, limit: int) -> None:
+        """Reads the start of the body into the empty `body`. After an error, that holds what has arrived."""
+        length = self.fields.get(b"content-length", b"")
         if self.fields.get(b"transfer-encoding", b"").lower().endswith(b"chunked"):
-            return await _read_chunks(self.reader, limit)
-        if not re.fullmatch(rb"[0-9]{1,19}", length := self.fields.get(b"content-length", b"")):
-            return await read_up_to(self.reader, limit)
-        return await self.reader.readexactly(min(int(length), limit))
+            await _read_chunks(self.reader, body, limit)
+        elif re.fullmatch(rb"[0-9]{1,19}", length):
+            await _fill(self.reader, body, min(int(length), limit))
+        else:
+            with suppress(asyncio.IncompleteReadError):  # the body ends with the connection
+                await _fill(self.reader, body, limit)
 
 
-def encode_head(start: str, fields: Mapping[str, str]) -> bytes:
+def encode_head(start: str, fields: Mapping[str, str] | Iterable[tuple[str, str]]) -> bytes:
     """`start` is the method and the target. Raises ValueError."""
-    lines = [f"{start} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items())]
+    pairs = fields.items() if isinstance(fields, Mapping) else fields
+    lines = [f"{start} HTTP/1.1", *(f"{name}: {value}" for name, value in pairs)]
     if re.search(r"[\x00-\x08\x0a-\x1f\x7f]", "".join(lines)):
         raise ValueError("a header of the request holds a control character")
     return "\r\n".join((*lines, "", "")).encode()
@@ -86,8 +95,7 @@ async def read_head(reader: asyncio.StreamReader) -> Response:
     raise BadResponse(f"the head of the response is over {HEAD_BYTES_MAX} bytes")
 
 
-async def _read_chunks(reader: asyncio.StreamReader, limit: int) -> bytes:
-    body = bytearray()
+async def _read_chunks(reader: asyncio.StreamReader, body: bytearray, limit: int) -> None:
     while len(body) < limit:
         if body:
             await reader.readuntil(b"\n")  # the end of the chunk before
@@ -95,5 +103,12 @@ async def _read_chunks(reader: asyncio.StreamReader, limit: int) -> bytes:
             raise BadResponse("the response has an invalid chunk")
         if not (size := int(digits[0], 16)):
             break
-        body += await reader.readexactly(min(size, limit - len(body)))
-    return bytes(body)
+        await _fill(reader, body, min(len(body) + size, limit))
+
+
+async def _fill(reader: asyncio.StreamReader, body: bytearray, size: int) -> None:
+    """Appends to `body` until it has `size` bytes."""
+    while len(body) < size:
+        if not (piece := await reader.read(size - len(body))):
+            raise asyncio.IncompleteReadError(b"", size - len(body))
+        body += piece
