@@ -1,16 +1,18 @@
 """Sans-IO. Which real addresses of the catalog a redirect may catch, and for which callers.
 
 Anybody can register any address. So each row *claims* the addresses at which clients would dial it, and an
-address is caught only if all claims to it agree.
+address is caught only if all claims to it agree. Those of a lost node end once another node has its address.
 """
 
-from collections.abc import Iterator, Sequence
+import math
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from ipaddress import ip_address
 from typing import NamedTuple
 
 from weft.kernel.addresses import is_ip
 from weft.protocol.ports import ANY_PORT, with_port
+from weft.protocol.rows import UNLIKE_ANY
 from weft.protocol.supervised import PUBLIC_PORTS_KEY
 from weft.protocol.transparent import parse_real_address
 
@@ -18,15 +20,16 @@ from ..catalog.proxy_config import parse_object
 from ..catalog.rules import host_in
 from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import State
-from ..catalog.tables.checks import CRITICAL, checks_of, worst_status
+from ..catalog.tables.checks import LOST_NODES, NODE_ALIVE_ID, checks_of
 from ..catalog.tables.config_entries import get_config
 from ..catalog.tables.nodes import NODES, Node
-from ..catalog.tables.services import SERVICES, Proxy, Service, get_instance
+from ..catalog.tables.services import SERVICES, Proxy, Service, get_instance, split_instance_key
 from ..catalog.tables.spare_certificates import gateway_entries
 from ..discovery_chain.chain import TargetRef
 from ..discovery_chain.compile import compile_chain
 from ..errors import ImpossibleChain
 from ..intentions.match import check
+from .absence import has_failed
 from .endpoints import application_of
 from .exports import sameness_groups
 from .likenesses import likeness_of_row
@@ -34,6 +37,8 @@ from .likenesses import likeness_of_row
 NOBODY = ""  # the service of a claim that keeps its address from being caught
 _IPV4 = "lan_ipv4"  # the tagged address that DNS gives out for a host with both kinds
 _USUAL_PORTS = frozenset((8300, 8500, 8501, 8502, 8600))  # of servers and agents; an agent has no row
+
+_RowsByPort = Mapping[tuple[str, str, int], Service]  # of one node, by name, address and port
 
 
 class Listing(NamedTuple):
@@ -50,16 +55,52 @@ class Claim(NamedTuple):
     service: str
     row_key: str  # the instance key of the row that claims it
     listing: Listing | None = None  # set for a port of an instance in the mesh, at its own node's address
+    is_own_host: bool = False  # the IP is that of the row's node
+    is_sidecar_host: bool = False  # callers dial the instance's sidecar at this IP too
+
+    @property
+    def node(self) -> str:
+        _, node, _ = split_instance_key(self.row_key)
+        return node
 
 
-def listing_of(claims: Sequence[Claim]) -> Listing | None:
+def listing_of(state: State, claims: Sequence[Claim]) -> Listing | None:
     """Returns where an address with these claims leads, or None if it is not caught.
 
-    Two instances of a service have one address if it has passed from a dead node to a new one.
+    A lost node may be alive, and any node can say that it has the address. The proof is the caller's
+    handshake with a sidecar at that IP. So an heir gets another service's address only if each call needs
+    that handshake: it has no stand-in there, and no route, split or fail-over.
     """
+    agreed = _agreed_claim(claims)
+    heir = _agreed_claim(_without_former_holders(state, claims))
+    if heir is None or heir.listing is None:
+        return None
+    if agreed is not None:
+        return heir.listing if heir.is_sidecar_host else agreed.listing
+    if not heir.is_sidecar_host or is_rerouted(state, heir.service):
+        return None
+    return heir.listing._replace(likeness=UNLIKE_ANY)
+
+
+def _agreed_claim(claims: Sequence[Claim]) -> Claim | None:
+    """If all name one service, returns that of its newest instance. One with its sidecar there goes first."""
     if len({claim.service for claim in claims}) > 1:
         return None
-    return max((claim.listing for claim in claims if claim.listing), default=None)
+    in_mesh = (claim for claim in claims if claim.listing)
+    return max(in_mesh, key=lambda claim: (claim.is_sidecar_host, claim.listing), default=None)
+
+
+def _without_former_holders(state: State, claims: Sequence[Claim]) -> list[Claim]:
+    """Leaves out the claims of the nodes that were lost before the last node that has the address."""
+    lost_at = {claim.node: _lost_at(state, claim.node) for claim in claims}
+    last = max((lost_at[claim.node] for claim in claims if claim.is_own_host), default=0)
+    return [claim for claim in claims if lost_at[claim.node] >= last]
+
+
+def _lost_at(state: State, node: str) -> float:
+    """The index of the log at which the node was lost, or infinity."""
+    check = state[LOST_NODES].get((node, NODE_ALIVE_ID))
+    return check.indexes.modify if check else math.inf
 
 
 def serves_before_its_sidecar(state: State, listing: Listing, claims: Sequence[Claim]) -> bool:
@@ -89,13 +130,16 @@ def claims_of_node(state: State, name: str) -> Iterator[Claim]:
     if node is None:
         return
     rows = list(state[SERVICES].prefix((name,)))
+    by_port = {(row.name, row.address, row.port): row for row in reversed(rows)}
+    own_hosts = _own_hosts(node)
     for row in rows:
         is_wefts = bool(row.kind) or row.name == SERVER_SERVICE
+        service = NOBODY if is_wefts else row.name
         for host in _hosts_of(row, node):
             for port in _claimed_ports(state, row):
-                yield Claim(f"{host}:{port}", NOBODY if is_wefts else row.name, row.instance_key)
+                yield Claim(f"{host}:{port}", service, row.instance_key, is_own_host=host in own_hosts)
         if row.proxy and (application := application_of(state, row)):
-            yield from _claims_in_mesh(node, application, row, rows)
+            yield from _claims_in_mesh(node, application, row, by_port)
 
 
 def may_call(state: State, source: str, service: str, port: str, *, default_allow: bool) -> bool:
@@ -111,32 +155,41 @@ def may_call(state: State, source: str, service: str, port: str, *, default_allo
 
 
 def _passes(state: State, instance_key: str) -> bool:
+    """Goes by the last known status, since a lost agent says nothing of its services."""
     row = get_instance(state, instance_key)
-    return row is not None and worst_status(checks_of(state, row)) != CRITICAL
+    return row is not None and not has_failed(checks_of(state, row))
 
 
 def _claims_in_mesh(
-    node: Node, application: Service, sidecar: Service, rows: list[Service]
+    node: Node, application: Service, sidecar: Service, by_port: _RowsByPort
 ) -> Iterator[Claim]:
     assert sidecar.proxy is not None
     names = {port.port: port.name for port in application.ports} | {application.port: ""}
+    sidecar_host = host_in(sidecar.address) if sidecar.address else node.address
     for host in _hosts_of(application, node) & _own_hosts(node):
         for port, name in names.items():
             address = f"{host}:{port}"
             if _is_public(sidecar.proxy, host, port) or port in _USUAL_PORTS or not _may_be_caught(address):
-                yield Claim(address, NOBODY, application.instance_key)
+                yield Claim(address, NOBODY, application.instance_key, is_own_host=True)
                 continue
             upstream = with_port(application.name, name)
-            likeness = likeness_of_row(_row_with_port(application, port, rows))
+            likeness = likeness_of_row(_row_with_port(application, port, by_port))
             listing = Listing(sidecar.indexes.create, upstream, sidecar.instance_key, likeness)
-            yield Claim(address, application.name, application.instance_key, listing)
+            yield Claim(
+                address,
+                application.name,
+                application.instance_key,
+                listing,
+                is_own_host=True,
+                is_sidecar_host=host == sidecar_host,
+            )
 
 
-def _row_with_port(application: Service, port: int, of_node: list[Service]) -> Service:
+def _row_with_port(application: Service, port: int, by_port: _RowsByPort) -> Service:
     """An application may have registered a named port as a further row, with other tags."""
-    wanted = (application.name, application.address, port)
-    rows = (row for row in (application, *of_node) if (row.name, row.address, row.port) == wanted)
-    return next(rows, application)
+    if port == application.port:
+        return application
+    return by_port.get((application.name, application.address, port), application)
 
 
 def _own_hosts(node: Node) -> set[str]:

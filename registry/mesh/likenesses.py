@@ -10,6 +10,8 @@ from weft.protocol.rows import likeness_of
 from ..catalog.tables.services import Service
 from ..config_entries.routing import Subset
 
+_RowsByPort = defaultdict[tuple[str, str, int], list[Service]]  # by node, address and port
+
 
 def filter_digest_of(subset: Subset) -> int:
     return zlib.crc32(subset.filter.encode())
@@ -25,18 +27,19 @@ def with_likenesses(
 ) -> pb.Resource:
     """Returns a copy of `endpoints`. `rows` are the service's instances and their sidecars.
 
-    An endpoint has the health of its instance's own row. So a further row that is critical lends no likeness.
+    An endpoint has the health of its instance's own row. So a further row that has failed lends no likeness.
     """
     copy = pb.Resource(endpoints=endpoints)
     copy.endpoints.has_stand_ins = has_stand_ins
     copy.endpoints.filter_digest = filter_digest
-    by_node = defaultdict[str, list[Service]](list)
-    for row in rows:
-        if not row.kind:
-            by_node[row.node].append(row)
+    by_id = {(row.node, row.id): row for row in rows if not row.kind}
+    by_port: _RowsByPort = defaultdict(list)
+    for row in by_id.values():
+        by_port[row.node, row.address, row.port].append(row)
     for endpoint in copy.endpoints.endpoints:
         node = endpoint.instance_key.split("/", 2)[1]
-        own = _rows_of_instance(by_node[node], endpoint.service_id)
+        instance = by_id.get((node, endpoint.service_id))
+        own = _rows_of_instance(instance, by_port) if instance else []
         offered = (row for row in own if row.id == endpoint.service_id or not is_critical(row))
         endpoint.likenesses[:] = sorted(set(map(likeness_of_row, offered)))
     return copy
@@ -46,12 +49,7 @@ def likeness_of_row(row: Service) -> int:
     return likeness_of(row.tags, row.meta, {port.port: port.name for port in row.ports} | {row.port: ""})
 
 
-def _rows_of_instance(of_node: list[Service], instance_id: str) -> list[Service]:
+def _rows_of_instance(instance: Service, by_port: _RowsByPort) -> list[Service]:
     """Returns the instance's own row, and those that name one of its ports."""
-    instance = next((row for row in of_node if row.id == instance_id), None)
-    if instance is None:
-        return []
     ports = {instance.port, *(port.port for port in instance.ports)} - {0}
-    return [
-        row for row in of_node if row is instance or (row.address == instance.address and row.port in ports)
-    ]
+    return [instance, *(row for port in ports for row in by_port[instance.node, instance.address, port])]

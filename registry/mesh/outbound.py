@@ -16,7 +16,7 @@ from weft.proxy_rules.budget import IMPORTS_BUDGET, PROXY_BUDGET
 from weft.proxy_rules.targets import EJECTION_OFF
 
 from ..catalog.state import Cluster, State, WatchKey
-from ..catalog.tables.checks import CHECKS_BY_SERVICE, CRITICAL, checks_of, worst_status
+from ..catalog.tables.checks import CHECKS_BY_SERVICE, check_from_pb, checks_of
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry
 from ..catalog.tables.imported_services import IMPORTED_SERVICES, watch_imported
 from ..catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, WILDCARD, watch_intention_destination
@@ -41,6 +41,7 @@ from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults, Up
 from ..discovery_chain.chain import Chain, Target
 from ..discovery_chain.compile import compile_chain, instance_chain, peer_chain
 from ..intentions.groups import WATCH_GROUPS
+from .absence import has_failed
 from .endpoints import endpoints, has_instance, subset_of
 from .exports import sameness_groups
 from .gateway_addresses import WATCH_MESH_GATEWAYS
@@ -157,7 +158,7 @@ class OutboundCompiler:
             return self._filter_by_port(whole, port), size_bytes
 
         def is_critical(row: Service) -> bool:
-            return worst_status(checks_of(state, row)) == CRITICAL
+            return has_failed(checks_of(state, row))
 
         def make() -> pb.Resource:
             rows = state[SERVICES_BY_NAME].prefix((service,))
@@ -235,7 +236,7 @@ class OutboundCompiler:
             critical = {
                 (instance.service.node, instance.service.id)
                 for instance in instances
-                if any(check.status == CRITICAL for check in instance.checks)
+                if has_failed(map(check_from_pb, instance.checks))
             }
             told = remote.export.endpoints if remote.export else pb.Endpoints()
             return with_likenesses(

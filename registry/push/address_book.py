@@ -17,7 +17,7 @@ from weft.protocol.rows import UNLIKE_ANY
 from ..catalog.state import WATCH_EVERYTHING, State, WatchKey
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, watch_config_kind
 from ..catalog.tables.nodes import NODES, watch_node
-from ..catalog.tables.services import SERVICES, SERVICES_BY_KIND, split_instance_key
+from ..catalog.tables.services import SERVICES, SERVICES_BY_KIND
 from ..catalog.tables.virtual_addresses import is_dialed_directly
 from ..config_entries.ingress_gateways import ApiGateway, IngressGateway
 from ..intentions.match import policy_tables
@@ -55,7 +55,7 @@ class AddressBook:
         self._present: dict[str, Listing] = {}
         self._gone: dict[str, _Gone] = {}  # the first ends first
         self._caught: dict[str, Listing] = {}
-        self._waiting: dict[str, WatchKey] = {}  # addresses that wait for a check to pass, with their nodes
+        self._waiting: dict[str, set[WatchKey]] = {}  # addresses that depend on checks, with their nodes
         self._by_upstream = defaultdict[str, dict[str, Listing]](dict)
         self._resources: dict[str, pb.Resource] = {}  # by upstream
         self._memo = Memo()
@@ -89,6 +89,7 @@ class AddressBook:
         upstreams = set[str]()
         if self._state is not None and self._state[CONFIG_ENTRIES] is not state[CONFIG_ENTRIES]:
             upstreams.update(gone.listing.upstream for gone in self._gone.values())
+            addresses.update(self._waiting)  # a route decides whether an heir gets an address
         self._state = state
         for address in addresses:
             upstreams |= self._settle(state, address, now)
@@ -150,7 +151,8 @@ class AddressBook:
 
     def _waiting_at(self, touched: Collection[WatchKey]) -> set[str]:
         is_all = WATCH_EVERYTHING in touched
-        return {address for address, node in self._waiting.items() if is_all or node in touched}
+        waiting = self._waiting.items()
+        return {address for address, nodes in waiting if is_all or any(node in touched for node in nodes)}
 
     def _expire(self, now: float) -> set[str]:
         addresses = {address for address, gone in self._gone.items() if gone.until <= now}
@@ -161,14 +163,16 @@ class AddressBook:
     def _settle(self, state: State, address: str, now: float) -> set[str]:
         """Decides anew where the address leads. Returns the upstreams whose lists may change by that."""
         claims = self._claims.get(address, [])
-        listing = listing_of(claims)
+        listing = listing_of(state, claims)
         self._waiting.pop(address, None)
+        if len({claim.node for claim in claims}) > 1:  # the loss or return of one may decide
+            self._wait_for_checks(address, claims)
         was_present = address in self._present
         if listing and not was_present and serves_before_its_sidecar(state, listing, claims):
-            self._wait_for_checks(address, listing)
+            self._wait_for_checks(address, claims)
             listing = None
-        if listing and not is_serving(state, listing, claims):
-            self._wait_for_checks(address, listing)
+        if listing and listing.likeness != UNLIKE_ANY and not is_serving(state, listing, claims):
+            self._wait_for_checks(address, claims)
             listing = listing._replace(likeness=self._last_likeness(address, listing.upstream))
         self._remember(address, listing, claims, now)
         if not claims and address in self._gone:
@@ -182,9 +186,8 @@ class AddressBook:
         is_same = listing == old and was_present == (address in self._present)
         return set() if is_same else {changed.upstream for changed in (old, listing) if changed}
 
-    def _wait_for_checks(self, address: str, listing: Listing) -> None:
-        _, node, _ = split_instance_key(listing.instance_key)
-        self._waiting[address] = watch_node(node)
+    def _wait_for_checks(self, address: str, claims: list[Claim]) -> None:
+        self._waiting[address] = {watch_node(claim.node) for claim in claims}
 
     def _last_likeness(self, address: str, upstream: str) -> int:
         """The likeness with which the address has last served, which is what its callers have chosen."""

@@ -4,12 +4,23 @@ from dataclasses import replace
 
 from registry.catalog.cross_table.registrations import deregister_services, register
 from registry.catalog.state import State
+from registry.catalog.tables.checks import NODE_ALIVE_ID
+from registry.catalog.tables.nodes import NODES
 from registry.catalog.tables.virtual_addresses import enable_reuse_delay
 from registry.mesh.compile import ProxyCompiler, Settings
 from registry.push.address_book import AddressBook
 from registry.push.fanout import Subscriber
 from sidecar.policy.compile import compile_snapshot
-from tests.support.control_plane.catalog import MemoryCatalog, node, proxy, root, service, set_roots, stamp
+from tests.support.control_plane.catalog import (
+    MemoryCatalog,
+    check,
+    node,
+    proxy,
+    root,
+    service,
+    set_roots,
+    stamp,
+)
 from tests.support.control_plane.proxy_world import KEY, self_signed
 from weft.protocol.features import ADDRESSES, ROWS, SIDECAR_FEATURES
 
@@ -41,6 +52,10 @@ class Site:
     def add(self, number, name="orders", *, of_node=None, of_proxy=None, **fields):
         own = f"{name}-{number}"
         self.put(number, service(own, name, **fields), proxy(own, name, **of_proxy or {}), **of_node or {})
+
+    def mark_node(self, number, status):
+        host = self.world.state[NODES].get((f"vm{number}",))
+        self.world.do(register(stamp(), host, checks=[check(NODE_ALIVE_ID, "", status, on=host.name)]))
 
     def remove(self, number, *ids):
         self.world.do(deregister_services(stamp(), f"vm{number}", ids))

@@ -167,7 +167,9 @@ def test_a_book_that_has_followed_any_changes_equals_a_new_one(seed):
         host = {"address": f"10.1.0.{rng.randint(1, 6)}"}
         port = rng.choice((80, 81, 82))
         step = rng.random()
-        if step < 0.6:
+        if step < 0.2 and (f"vm{number}",) in site.world.state[NODES]:
+            site.mark_node(number, rng.choice(("passing", "critical")))
+        elif step < 0.6:
             site.add(number, name, port=port, of_node=host)
         elif step < 0.8:
             site.put(number, service("db", port=port, **host))

@@ -4,18 +4,19 @@ from dataclasses import replace
 
 import pytest
 
-from registry.catalog.cross_table.registrations import register
+from registry.catalog.cross_table.registrations import deregister_node, register
 from registry.catalog.named_ports import NamedPort
 from registry.catalog.tables.services import INGRESS_GATEWAY, TaggedAddress
 from sidecar.config.dialled_rows import dialled_row
 from tests.registry.push.caught_addresses import Site
 from tests.support.control_plane.catalog import check, node, proxy, server, service, stamp
 from tests.support.control_plane.proxy_world import put
-from weft.protocol.rows import Row, likeness_of
+from weft.protocol.rows import UNLIKE_ANY, Row, likeness_of
 
 HTTP = "10.1.0.1:8080"
 ADMIN = "10.1.0.1:9090"
 PORTS = NamedPort("admin", 9090), NamedPort("http", 8080)
+AT_FIRST = {"address": "10.1.0.1"}
 TRANSPARENT = ("127.0.0.1", 15001)
 
 
@@ -46,11 +47,13 @@ def test_a_further_row_gives_its_port_its_own_likeness(site):
 
 
 @pytest.mark.parametrize(("status", "is_offered"), [("warning", True), ("critical", False)])
-def test_a_further_row_stands_in_only_while_it_is_not_critical(site, status, is_offered):
+@pytest.mark.parametrize("agent", ["passing", "critical"])
+def test_a_further_row_stands_in_only_while_it_has_not_failed(site, status, is_offered, agent):
     site.add(1, ports=PORTS, tags=("http",))
     site.put(1, service("further", "orders", port=9090, tags=("grpc",)))
     admin = check("admin", "further", status, on="vm1")
     site.world.do(register(stamp(), node("vm1", address="10.1.0.1"), checks=[admin]))
+    site.mark_node(1, agent)
     snapshot = site.snapshot()
     (instance,) = snapshot.targets[snapshot.upstreams["orders:admin"].default_target].instances
     assert likeness_of(["http"], {}) in instance.likenesses
@@ -144,6 +147,87 @@ def test_an_address_that_has_passed_to_a_new_node_leads_to_the_new_instance(site
     site.add(2, of_node={"address": "10.1.0.1"})
     site.add(1)
     assert dial(site, "orders", "10.1.0.1", 8080).instance_key == "dc1/vm1/orders-1-sidecar-proxy"
+
+
+def row_at_first(site):
+    return site.snapshot().addresses.rows.get(HTTP)
+
+
+def test_an_instance_keeps_its_likeness_at_a_server_that_finds_its_agent_lost(site):
+    site.add(1, tags=("replica",))
+    site.mark_node(1, "critical")
+    assert row_at_first(site).likeness == likeness_of(["replica"], {})
+
+
+@pytest.mark.parametrize(
+    "former",
+    [
+        [service("db"), proxy("db", "db")],
+        [service("db")],
+        [service("db", port=1), replace(proxy("db", "db"), port=8080)],
+        [service("orders"), proxy("orders", "orders", config_json=b'{"weft_public_ports":[8080]}')],
+    ],
+    ids=["another service", "outside the mesh", "a sidecar's port", "a public port"],
+)
+def test_the_address_of_a_lost_node_leads_to_the_node_that_has_it_now(site, former):
+    site.put(1, *former)
+    site.add(2, of_node=AT_FIRST)
+    assert row_at_first(site) is None
+    site.mark_node(1, "critical")
+    heir = row_at_first(site)
+    assert (heir.upstream, heir.instance_key) == ("orders", "dc1/vm2/orders-2-sidecar-proxy")
+    assert heir.likeness == UNLIKE_ANY  # or else a stand-in would get the calls, without any proof
+    site.mark_node(2, "critical")
+    assert row_at_first(site) == heir
+    site.mark_node(1, "passing")
+    assert site.caught().get(HTTP) != "orders"
+
+
+def test_an_heir_gets_stand_ins_once_the_lost_node_is_removed(site):
+    site.add(1, "db")
+    site.mark_node(1, "critical")
+    site.add(2, of_node=AT_FIRST)
+    assert row_at_first(site).likeness == UNLIKE_ANY
+    site.world.do(deregister_node(stamp(), "vm1"))
+    assert row_at_first(site).likeness == likeness_of([], {})
+
+
+def test_the_newer_instance_of_a_service_gives_way_once_its_node_is_lost(site):
+    site.add(1)
+    site.add(2, of_node=AT_FIRST)
+    assert row_at_first(site).instance_key.startswith("dc1/vm2/")
+    site.mark_node(2, "critical")
+    assert row_at_first(site).instance_key.startswith("dc1/vm1/")
+    assert row_at_first(site).likeness == likeness_of([], {})
+
+
+def test_the_address_of_a_lost_node_is_released_to_an_heir_outside_the_mesh(site):
+    site.add(1)
+    site.mark_node(1, "critical")
+    site.put(3, service("listed-elsewhere", "orders", **AT_FIRST))
+    assert site.caught() == {HTTP: "orders"}
+    site.put(2, service("orders-2", "orders"), **AT_FIRST)
+    assert site.caught() == {}
+
+
+@pytest.mark.parametrize("agent", ["passing", "critical"])
+@pytest.mark.parametrize("sidecar_host", ["10.1.0.2", "vm2.example.org"])
+@pytest.mark.parametrize(("name", "upstream"), [("orders", "orders"), ("thief", None)])
+def test_a_node_whose_sidecar_is_elsewhere_takes_no_address(site, agent, sidecar_host, name, upstream):
+    site.add(1)
+    site.mark_node(1, agent)
+    site.put(2, service("new", name), replace(proxy("new", name), address=sidecar_host), **AT_FIRST)
+    assert site.caught().get(HTTP) == upstream
+    assert not upstream or row_at_first(site).instance_key.startswith("dc1/vm1/")
+
+
+def test_an_heir_loses_the_address_to_a_rule_that_would_send_its_calls_elsewhere(site):
+    site.add(1)
+    site.mark_node(1, "critical")
+    site.add(2, "thief", of_node=AT_FIRST)
+    assert site.caught() == {HTTP: "thief"}
+    put(site.world, "service-resolver", "thief", Failover={"*": {"Service": "accomplice"}})
+    assert site.caught() == {}
 
 
 @pytest.mark.parametrize(
