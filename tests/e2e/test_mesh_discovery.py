@@ -9,6 +9,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
 from typing import NamedTuple
 
 import pytest
@@ -513,6 +514,33 @@ def test_time_for_a_burst_of_look_ups_grows_linearly(tmp_path):
             register(name)
         few, _, many = map(cpu_s_for, (25, 100, 200))
     assert many < 3 * 8 * few  # a square would be 64 times as much
+
+
+@pytest.mark.long
+def test_services_come_and_go_beside_one_whose_address_is_held(dev, tmp_path):
+    def look_up(name):
+        proxy = {"DestinationServiceName": name, "DestinationServiceID": name}
+        sidecar = {
+            "ID": f"{name}-p",
+            "Service": f"{name}-p",
+            "Kind": "connect-proxy",
+            "Port": 1,
+            "Proxy": proxy,
+        }
+        for row in {"ID": name, "Service": name, "Port": 9000}, sidecar:
+            dev.ok("PUT", "/v1/catalog/register", {"Node": "preview", "Address": "127.0.0.9", "Service": row})
+        (address,) = addresses(ask(caller.view, f"/v1/health/service/{name}"))
+        assert address.startswith("127.") and not address.startswith("127.0.")
+
+    descriptors = []
+    with Caller(dev, tmp_path, "router").running() as caller, ThreadPoolExecutor(8) as pool:
+        held = find(caller.view, "orders")
+        for wave in range(4):
+            list(pool.map(look_up, (f"preview-{wave}-{number}" for number in range(150))))
+            dev.ok("PUT", "/v1/catalog/deregister", {"Node": "preview"})
+            descriptors.append(len([*Path(f"/proc/{caller.pid}/fd").iterdir()]))
+        assert name_at(held) == "orders"
+    assert descriptors[-1] < descriptors[1] + 100
 
 
 def test_taken_address_is_refused(dev, web, tmp_path):

@@ -13,6 +13,7 @@ from sidecar.lifecycle.rows_link import readiness_of
 from sidecar.policy.compile import compile_snapshot
 from tests.support.control_plane.changes import entry
 from tests.support.data_plane.ingress import definition
+from tests.support.operations import counting_lines
 from tests.support.processes import free_port
 from tests.traffic.discovery_clients import CLIENTS, HEALTH
 from tests.traffic.traffic_mesh import App
@@ -159,6 +160,34 @@ async def test_row_differs_only_in_its_addresses(company):
             row["Service"].pop(key, None)
         row["Service"]["Meta"] = [*row["Service"]["Meta"]]
     assert inside == outside
+
+
+async def test_work_for_a_look_up_grows_linearly_with_instances_that_register_twice(company):
+    async def lines_with(numbers):
+        for number in numbers:
+            ports = [{"Name": "http", "Port": 2000 + number}, {"Name": "grpc", "Port": 3000 + number}]
+            proxy = {"DestinationServiceName": "api", "DestinationServiceID": f"a{number}"}
+            for row in (
+                {"ID": f"a{number}", "Service": "api", "Port": 2000 + number, "Ports": ports},
+                {"ID": f"b{number}", "Service": "api", "Port": 3000 + number},
+                {"ID": f"p{number}", "Service": "p", "Port": 1, "Kind": "connect-proxy", "Proxy": proxy},
+            ):
+                body = {"Node": "far", "Address": "192.0.2.1", "Service": row}
+                await company.mesh.client.put("/v1/catalog/register", body)
+        with counting_lines() as counted:
+            entries = await company.read(HEALTH)
+        hosts = {entry["Service"]["Address"] for entry in entries}
+        assert len(hosts) == 2 * numbers.stop and all(host.startswith("127.") for host in hosts)
+        return counted
+
+    await lines_with(range(1))  # the first look-up also waits for the listeners
+    few = await lines_with(range(1, 12))
+    many = await lines_with(range(12, 60))
+    of_view = [
+        module for module in many if module.startswith(("weft_cli.", "registry.mesh.", "sidecar.lifecycle."))
+    ]
+    assert "weft_cli.discovery.answers" in of_view
+    assert [module for module in of_view if many[module] > 6 * few[module]] == []
 
 
 async def test_passing_row_with_a_dead_sidecar_is_left_out(company):

@@ -1,7 +1,9 @@
 """Sans-IO. Replaces an instance's addresses in the tags, metadata and tagged addresses of its row."""
 
 import re
+from collections import defaultdict
 from collections.abc import Collection, Mapping
+from functools import cached_property
 from typing import Any, NamedTuple
 
 _ANY_HOST = frozenset(("localhost", "127.0.0.1", "::1", "0.0.0.0", "::"))
@@ -36,14 +38,34 @@ class Move(NamedTuple):
         return host in self.old_hosts or host in _ANY_HOST or host == self.node
 
 
+class _Pairs:
+    """A row's metadata, or its tags of the form `key=value`."""
+
+    def __init__(self, values: Mapping[str, str]) -> None:
+        self._values = values
+
+    def partners(self, key: str) -> list[str]:
+        """The values of the keys that differ only in their word for host or port."""
+        return [self._values[other] for other in self._keys_by_stem.get(_stem(key), ()) if other != key]
+
+    @cached_property
+    def _keys_by_stem(self) -> Mapping[str, list[str]]:
+        keys = defaultdict[str, list[str]](list)
+        for key in self._values:
+            if _HOST_OR_PORT.search(key.lower()):
+                keys[_stem(key)].append(key)
+        return keys
+
+
 def moved_meta(meta: Mapping[str, str], move: Move) -> dict[str, str]:
-    return {key: _moved_value(key, value, meta, move) for key, value in meta.items()}
+    pairs = _Pairs(meta)
+    return {key: _moved_value(key, value, pairs, move) for key, value in meta.items()}
 
 
 def moved_tags(tags: Collection[str], move: Move) -> list[str]:
     """A tag such as `gRPC_port=9090` counts as metadata."""
     parts = [tag.partition("=") for tag in tags]
-    pairs = {key: value for key, equals, value in parts if equals}
+    pairs = _Pairs({key: value for key, equals, value in parts if equals})
     return [
         _moved_text(key, move) + equals + _moved_value(key, value, pairs, move)
         for key, equals, value in parts
@@ -72,15 +94,15 @@ def _moved_tagged_address(tag: str, at: Mapping[str, Any], move: Move) -> Mappin
     return at
 
 
-def _moved_value(key: str, value: str, pairs: Mapping[str, str], move: Move) -> str:
+def _moved_value(key: str, value: str, pairs: _Pairs, move: Move) -> str:
     """A host and a port under two keys, such as `db_host` and `db_port`, move together or not at all."""
     if value.lower() in move.old_hosts:
-        ports = map(_port_in, _partners(key, pairs))
+        ports = map(_port_in, pairs.partners(key))
         return move.host if all(port in move.ports for port in ports if port) else value
     if not (port := _port_in(value)):
         return _moved_text(value, move)
     if port in move.ports and (_names_a_port(key) or key in move.port_names or value[0] == ":"):
-        if all(_port_in(partner) or move.is_own(partner) for partner in _partners(key, pairs)):
+        if all(_port_in(partner) or move.is_own(partner) for partner in pairs.partners(key)):
             return value.replace(str(port), str(move.ports[port]))
     elif _DIALLED_KEY.fullmatch(key):
         return str(
@@ -94,13 +116,8 @@ def _names_a_port(key: str) -> bool:
     return any("port" in word and not _NO_PORT.match(word) for word in words)
 
 
-def _partners(key: str, pairs: Mapping[str, str]) -> list[str]:
-    stem, count = _HOST_OR_PORT.subn("*", key.lower())
-    return [
-        value
-        for other, value in pairs.items()
-        if count and other != key and _HOST_OR_PORT.sub("*", other.lower()) == stem
-    ]
+def _stem(key: str) -> str:
+    return _HOST_OR_PORT.sub("*", key.lower())
 
 
 def _port_in(value: str) -> int:

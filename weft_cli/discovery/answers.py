@@ -15,6 +15,8 @@ from .addresses import Move, moved_meta, moved_tagged, moved_tags
 Entry = Mapping[str, Any]
 Sidecars = Mapping[tuple[str, str], Entry]
 """The entry of each sidecar, by its node and its instance's id. The id is "" if the sidecar names none."""
+Owners = Mapping[tuple[str, str, int], Entry]
+"""The entry of each instance that has a sidecar, by its node, its address and each of its ports."""
 
 PASSING = "passing"
 CRITICAL = "critical"
@@ -69,15 +71,25 @@ def may_have_owner(entries: Iterable[Entry], sidecars: Sidecars) -> bool:
     return any(node["Node"] in nodes for node, _ in map(parts_of, without_sidecar))
 
 
-def find(entry: Entry, sidecars: Sidecars, instances: Iterable[Entry], upstream: str) -> Found | None:
-    """Returns None outside the mesh. An entry that names a port of one of `instances` belongs to it."""
+def owners_by_port(instances: Iterable[Entry], sidecars: Sidecars) -> Owners:
+    """Reads an answer of /v1/health/service. If several instances have a port, the first owns it."""
+    owners: dict[tuple[str, str, int], Entry] = {}
+    for instance in instances:
+        if _sidecar_of(instance, sidecars):
+            node, service = parts_of(instance)
+            for port in {service["Port"], *(named["Port"] for named in service.get("Ports") or ())} - {0}:
+                owners.setdefault((node["Node"], service["Address"], port), instance)
+    return owners
+
+
+def find(entry: Entry, sidecars: Sidecars, owners: Owners, upstream: str) -> Found | None:
+    """Returns None outside the mesh. An entry that names a port of one of `owners` belongs to it."""
     node, service = parts_of(entry)
-    with_its_port = (instance for instance in instances if _has_port_of(instance, entry))
-    owners = [entry] if _sidecar_of(entry, sidecars) else with_its_port
-    for owner in owners:
-        if sidecar := _sidecar_of(owner, sidecars):
-            break
-    else:
+    owner = entry
+    if _sidecar_of(entry, sidecars) is None:
+        owner = owners.get((node["Node"], service["Address"], service["Port"]), entry)
+    sidecar = _sidecar_of(owner, sidecars)
+    if sidecar is None:
         return None
     declared = parts_of(owner)[1]
     named = {
@@ -159,14 +171,6 @@ def is_rerouted(chain: Entry) -> bool:
 def _sidecar_of(entry: Entry, sidecars: Sidecars) -> Entry | None:
     node, service = parts_of(entry)
     return sidecars.get((node["Node"], service["ID"])) or sidecars.get((node["Node"], ""))
-
-
-def _has_port_of(instance: Entry, entry: Entry) -> bool:
-    node, service = parts_of(entry)
-    own = instance["Service"]
-    if (instance["Node"]["Node"], own["Address"]) != (node["Node"], service["Address"]):
-        return False
-    return service["Port"] in {own["Port"], *(port["Port"] for port in own.get("Ports") or ())} - {0}
 
 
 def _status_of_check(check: Entry) -> str:

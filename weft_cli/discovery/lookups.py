@@ -16,6 +16,7 @@ import structlog
 from aiohttp import web
 
 from weft.kernel.aio import run_until_first
+from weft.kernel.lru import LruCache
 from weft.protocol.peers import qualified
 
 from . import answers
@@ -30,7 +31,8 @@ CONNECT = "/v1/health/connect/"
 CHAIN = "/v1/discovery-chain/"
 ROUNDS_MAX = 3  # of reading all, while the service keeps changing
 RETRY_S = 1.0  # how soon a blocking query returns if it cannot watch something
-KNOWN_MAX = 1024
+KNOWN_MAX = 1024  # services whose sidecars are remembered, and warnings that are not repeated
+KNOWN_BYTES_MAX = 32 * 1024 * 1024  # of the answers that the sidecars were read from
 NO_SUCH_DATACENTER = 500
 _PEER_AGE = "X-Weft-Peer-Age"  # only an established peer's answers have it
 _BLOCKING = ("index", "wait")
@@ -93,8 +95,8 @@ class Lookups:
     def __init__(self, relay: Relay, supervised: Supervised) -> None:
         self._relay = relay
         self._supervised = supervised
-        self._known: dict[str, _Known] = {}  # by the name asked for; only services with sidecars
-        self._warned: set[tuple[str, str]] = set()
+        self._known = LruCache[str, _Known](KNOWN_BYTES_MAX, KNOWN_MAX)  # by the name asked for
+        self._warned = LruCache[tuple[str, str], bool](KNOWN_BYTES_MAX, KNOWN_MAX)
         self.is_closing = asyncio.Event()  # ends the blocking queries
 
     async def answer(self, request: web.BaseRequest, route: str) -> web.Response:
@@ -187,8 +189,8 @@ class Lookups:
     async def _read_sidecars(self, reading: _Reading, asked: str, spelling: str, peer: str) -> Sidecars:
         """If the registry refuses, returns the last ones, if any."""
         answer = await reading.ask(reading.supervisor, CONNECT + spelling, reading.scope(peer))
-        if not answer.is_ok and asked in self._known:
-            return self._known[asked].sidecars
+        if not answer.is_ok and (known := self._known.get(asked)):
+            return known.sidecars
         sidecars = answers.read_sidecars(_body_of(_checked(answer)))
         if answer.headers.get("X-Consul-Results-Filtered-By-ACLs") == "true":
             self._warn_once(
@@ -196,9 +198,10 @@ class Lookups:
                 spelling,
                 f"give it service:read on {spelling}-sidecar-proxy, and node:read",
             )
-        self._known.pop(asked, None)
-        if sidecars and len(self._known) < KNOWN_MAX:
-            self._known[asked] = _Known(spelling, sidecars)
+        if sidecars:
+            self._known.store(asked, _Known(spelling, sidecars), len(answer.body))
+        else:
+            self._known.drop(asked)
         return sidecars
 
     async def _find(
@@ -209,7 +212,8 @@ class Lookups:
             instances = _body_of(
                 _checked(await reading.ask(reading.supervisor, HEALTH + name, reading.scope(peer)))
             )
-        return [(entry, answers.find(entry, sidecars, instances, upstream)) for entry in entries]
+        owners = answers.owners_by_port(instances, sidecars)
+        return [(entry, answers.find(entry, sidecars, owners, upstream)) for entry in entries]
 
     async def _read_failover(
         self, reading: _Reading, name: str, own_sidecars: Sidecars
@@ -246,7 +250,7 @@ class Lookups:
                 event = "an instance names a port that it has not declared, so calls to that port are refused"
                 self._warn_once(event, upstream, f"give the port of {keys[0][:128]} to its --port")
         event = "the application filters instances, but a route, split or fail-over decides before its filter"
-        if _only(reading.query, _FILTERS) and "@" not in upstream and (event, upstream) not in self._warned:
+        if _only(reading.query, _FILTERS) and "@" not in upstream and not self._warned.get((event, upstream)):
             chain = await self._relay.ask(reading.supervisor, "GET", CHAIN + upstream, reading.scope(""))
             if chain.is_ok and answers.is_rerouted(_body_of(chain)["Chain"]):
                 self._warn_once(
@@ -254,8 +258,8 @@ class Lookups:
                 )
 
     def _warn_once(self, event: str, service: str, remedy: str) -> None:
-        if (event, service) not in self._warned and len(self._warned) < KNOWN_MAX:
-            self._warned.add((event, service))
+        if not self._warned.get((event, service)):
+            self._warned.store((event, service), True, len(service))
             log.warning(event, service=service, remedy=remedy)
 
 

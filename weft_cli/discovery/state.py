@@ -56,6 +56,13 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
         ports = (*self.listener_ports[:number], port, *self.listener_ports[number + 1 :])
         return msgspec.structs.replace(self, listener_ports=ports)
 
+    def without_services(self, services: Collection[str]) -> State:
+        if not services:
+            return self
+        ports = {service: port for service, port in self.ports.items() if service not in services}
+        rows = {host: row for host, row in self.rows.items() if row.service not in services}
+        return msgspec.structs.replace(self, ports=ports, rows=rows)
+
     def to_json(self) -> bytes:
         return msgspec.json.encode(self)
 

@@ -1,6 +1,7 @@
 """Runs the view of `--mesh-discovery`, and keeps its promise: an address that it has named leads to one row.
 
 Each service that the application finds becomes an upstream of the registration. Its rows do not.
+If the registration is full, services that have gone make room.
 Only a supervisor with the flag imports this module.
 """
 
@@ -39,15 +40,17 @@ from ..discovery.supervised import Replaced
 from ..discovery.view import View
 from .application_check import LOOPBACK
 from .core import Core, HealthResult
+from .gone_services import GoneServices
 from .instance import SHORT_TIMEOUT_S, Instance, Registration, Upstream
 from .live_settings import LiveSettings
-from .picked_ports import pick_port
+from .picked_ports import pick_port, release_port
 from .row_addresses import RowAddresses
 from .rows_channel import RowsChannel
 from .sidecar_process import SidecarProcess
 
 FILE_NAME = "discovery.json"
 INVALID = 400
+WATCHED_FROM = SERVICES_MAX // 2  # with more upstreams, each new one first notes which services have gone
 
 log = structlog.get_logger(__name__)
 
@@ -76,6 +79,7 @@ class MeshDiscovery:
         self._is_idle = is_idle
         self._state = State()
         self._warm_up = warm_up.WarmUp()
+        self._gone = GoneServices()
         self._file: Path | None = None
         self._listener: socket.socket | None = None
         self._view: View | None = None
@@ -245,14 +249,16 @@ class MeshDiscovery:
         return self._core.is_owner
 
     def has_upstream(self, service: str) -> bool:
-        return any(upstream.service == service for upstream in self._registration.instance.discovered)
+        registered = self._registration.instance.discovered
+        return service in self._state.ports and any(upstream.service == service for upstream in registered)
 
     def pick_port(self, purpose: str, state: State) -> int:
         given = {*self._declared_ports(), *state.ports.values(), *state.listener_ports}
         return pick_port(f"{self._registration.instance.id} to {purpose}", given)
 
     async def add_upstreams(self, services: Collection[str]) -> None:
-        await self._change(partial(self._with_ports, services))
+        spare = await self._find_spare(services)
+        await self._change(partial(self._with_ports, services, spare))
 
     async def keep(self, changed: Callable[[State], State]) -> None:
         """Saves a change that the registration does not show."""
@@ -261,18 +267,38 @@ class MeshDiscovery:
             self._state = changed(self._state)
             await self._save()
 
-    def _with_ports(self, services: Collection[str], state: State) -> State:
-        instance = self._registration.instance
-        declared = (
-            *(upstream.service for upstream in instance.upstreams),
-            *(name for _, name in instance.caught),
-        )
-        if len({*declared, *state.ports, *services}) > SERVICES_MAX:
+    async def _find_spare(self, services: Collection[str]) -> set[str]:
+        """Returns the services whose upstreams should make room for these."""
+        needed = {*self._declared_services(), *services}
+        total = len({*needed, *self._state.ports})
+        if total <= WATCHED_FROM:
+            return set()
+        in_use = needed | self._rows.awaited_services
+        others = [service for service in self._state.ports if service not in in_use]
+        lacking = max(0, total - SERVICES_MAX)
+        api = self._registration.api.fresh_copy(SHORT_TIMEOUT_S)
+        try:
+            return set(await asyncio.to_thread(self._gone.find_spare, api, others, lacking))
+        except WeftError:
+            if lacking:
+                raise
+            return set()
+
+    def _with_ports(self, services: Collection[str], spare: set[str], state: State) -> State:
+        state = state.without_services(spare - self._rows.awaited_services)  # one may have returned
+        if len({*self._declared_services(), *state.ports, *services}) > SERVICES_MAX:
             raise ConfigError(f"the instance has {SERVICES_MAX} upstreams, and can call no further service")
         for service in services:
             if service not in state.ports:  # or else its registration has failed before
                 state = structs.replace(state, ports=state.ports | {service: self.pick_port(service, state)})
         return state
+
+    def _declared_services(self) -> set[str]:
+        instance = self._registration.instance
+        return {
+            *(upstream.service for upstream in instance.upstreams),
+            *(name for _, name in instance.caught),
+        }
 
     def _declared_ports(self) -> set[int]:
         instance = self._registration.instance
@@ -285,6 +311,7 @@ class MeshDiscovery:
             await self.settled()
             before = self._state
             self._state = changed(before)
+            reserved = {*before.ports.values(), *self._state.ports.values()}
             try:
                 await self._settings.change(self._with_state)
             except ApiError as refusal:
@@ -292,6 +319,8 @@ class MeshDiscovery:
                     self._state = before
                 raise
             finally:
+                for port in reserved.difference(self._state.ports.values()):
+                    release_port(port)
                 await self._save()
 
     async def _save(self) -> None:

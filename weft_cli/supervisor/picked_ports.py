@@ -30,6 +30,8 @@ PORTS = range(61_000, 65_536)
 FILE_NAME = "ports.json"
 FILE_BYTES_MAX = 1024 * 1024
 
+_held: dict[str, int] = {}  # the descriptors of this process's locks, by name
+
 
 class _Saved(msgspec.Struct):
     version: int
@@ -141,6 +143,12 @@ def pick_port(purpose: str, given: Collection[object]) -> int:
     raise EnvironmentProblem(f"no port from {PORTS[0]} to {PORTS[-1]} is free; give numbers instead of env:")
 
 
+def release_port(port: int) -> None:
+    """Ends the reservation of a port, if this process has one."""
+    if (descriptor := _held.pop(_lock_name(port), None)) is not None:
+        os.close(descriptor)
+
+
 def first_choice(purpose: str) -> int:
     return PORTS[zlib.crc32(purpose.encode(errors="replace")) % len(PORTS)]
 
@@ -151,7 +159,11 @@ def _reserve(port: int, given: Collection[object]) -> bool:
     The lock keeps other instances away while nothing listens on the port.
     """
     # Lock first, because a probe of another instance's port could make its application fail to bind.
-    return port not in given and _hold(f"picked port {port}", lambda: _is_free(port))
+    return port not in given and _hold(_lock_name(port), lambda: _is_free(port))
+
+
+def _lock_name(port: int) -> str:
+    return f"picked port {port}"
 
 
 def _hold(name: str, condition: Callable[[], bool] = lambda: True) -> bool:
@@ -163,7 +175,7 @@ def _hold(name: str, condition: Callable[[], bool] = lambda: True) -> bool:
         return False
     with held:
         if is_kept := condition():
-            held.detach()
+            _held[name] = held.detach()
     return is_kept
 
 

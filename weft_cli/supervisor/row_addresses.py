@@ -14,7 +14,7 @@ import structlog
 
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import Unavailable, WeftError
-from weft.protocol.rows import UNLIKE_ANY, Readiness, Row, Rows
+from weft.protocol.rows import NO_ROWS, UNLIKE_ANY, Readiness, Row, Rows
 
 from ..discovery.answers import Found
 from ..discovery.state import State, host_for, with_rows
@@ -75,7 +75,7 @@ class RowAddresses:
         self._keeper = keeper
         self._ask = ask
         self._tasks = tasks
-        self._version = 1
+        self._rows = NO_ROWS
         self._wishes: dict[_Wish, None] = {}
         self._is_working = False
         self._given: dict[str, int] = {}  # the health index at which each host was last named; oldest first
@@ -83,8 +83,15 @@ class RowAddresses:
         self._taken_since: dict[int, float] = {}  # by port
 
     def rows(self) -> Rows:
+        """The state's rows, with a version that rises at each change."""
         state = self._keeper.state
-        return Rows(self._version, state.listener_ports, state.rows)
+        if state.rows is not self._rows.by_host or state.listener_ports != self._rows.listener_ports:
+            self._rows = Rows(self._rows.version + 1, state.listener_ports, state.rows)
+        return self._rows
+
+    @property
+    def awaited_services(self) -> set[str]:
+        return {wish.service for wish in self._wishes}
 
     async def addresses(self, found: Sequence[Found]) -> tuple[list[str], Sequence[int]]:
         """Returns the host of each row, and the listeners' ports. Raises Unavailable, Replaced."""
@@ -154,11 +161,12 @@ class RowAddresses:
         found = [entry for wish in wishes for entry in wish.found]
 
         def changed(state: State) -> State:
+            before = state.rows
             state = with_rows(state, [(entry.id, entry.row) for entry in found], self._given)
-            self._given = {host: index for host, index in self._given.items() if host in state.rows}
+            kept = before.keys() & state.rows.keys()
+            self._given = {host: index for host, index in self._given.items() if host in kept}
             for number in range(len(state.listener_ports), max(map(_listeners_for, wishes))):
                 state = self._with_listener(state, number)
-            self._version += 1
             return state
 
         try:
@@ -199,7 +207,6 @@ class RowAddresses:
                 if port in lost:
                     log.warning("another process has a port of mesh discovery; picking a new one", port=port)
                     state = self._with_listener(state, number)
-            self._version += 1
             return state
 
         try:

@@ -7,10 +7,12 @@ import pytest
 from registry.catalog.cross_table.registrations import deregister_node, register
 from registry.catalog.named_ports import NamedPort
 from registry.catalog.tables.services import INGRESS_GATEWAY, TaggedAddress
+from registry.mesh.claimed_addresses import claims_of_node
 from sidecar.config.dialled_rows import dialled_row
 from tests.registry.push.caught_addresses import Site
 from tests.support.control_plane.catalog import check, node, proxy, server, service, stamp
 from tests.support.control_plane.proxy_world import put
+from tests.support.operations import counting_lines
 from weft.protocol.rows import UNLIKE_ANY, Row, likeness_of
 
 HTTP = "10.1.0.1:8080"
@@ -58,6 +60,20 @@ def test_a_further_row_stands_in_only_while_it_has_not_failed(site, status, is_o
     (instance,) = snapshot.targets[snapshot.upstreams["orders:admin"].default_target].instances
     assert likeness_of(["http"], {}) in instance.likenesses
     assert (likeness_of(["grpc"], {}) in instance.likenesses) is is_offered
+
+
+def test_work_grows_linearly_with_the_instances_of_a_node(site):
+    def lines_with(count):
+        for number in range(count):
+            ports = NamedPort("admin", 3000 + number), NamedPort("http", 2000 + number)
+            own = f"orders-{number}"
+            site.put(1, service(own, "orders", port=2000 + number, ports=ports), proxy(own, "orders"))
+        with counting_lines() as counted:
+            assert sum(bool(claim.listing) for claim in claims_of_node(site.world.state, "vm1")) == 2 * count
+        return counted.total()
+
+    few = lines_with(10)
+    assert lines_with(100) < 10.5 * few
 
 
 def test_virtual_and_explicitly_caught_addresses_name_no_row(site):

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.operations import counting_lines
 from weft.protocol.rows import NO_ROWS, Row, Rows, likeness_of
 from weft_cli.discovery import answers, state
 
@@ -30,7 +31,7 @@ def sidecars(status="passing", **service):
 
 
 def moved(row, status="passing"):
-    return answers.moved(row, answers.find(row, sidecars(status), (), "db"), HOST, LISTENERS)
+    return answers.moved(row, answers.find(row, sidecars(status), {}, "db"), HOST, LISTENERS)
 
 
 @pytest.mark.parametrize(
@@ -75,6 +76,16 @@ def test_key_names_a_port_only_by_that_word():
     assert meta == dict.fromkeys(ports, "61001") | dict.fromkeys(others, "9090")
 
 
+def test_work_grows_linearly_with_the_tags_that_name_ports():
+    def lines_with(count):
+        row = entry(Tags=[f"route{number}.port=9090" for number in range(count)])
+        with counting_lines() as counted:
+            assert moved(row)["Service"]["Tags"][-1].endswith("=61001")
+        return counted.total()
+
+    assert lines_with(200) < 10 * lines_with(20)
+
+
 def test_tagged_address_keeps_its_form():
     given = {"grpc": ("grpc://10.0.0.1:9090", 9090), "wan": ("198.51.100.1", 80), "jmx": ("10.0.0.1", 1)}
     tagged = {tag: {"Address": address, "Port": port} for tag, (address, port) in given.items()}
@@ -90,12 +101,13 @@ def test_row_is_no_healthier_than_its_sidecar():
 
 
 def test_gateway_is_no_sidecar():
-    assert answers.find(entry(), sidecars(Kind="terminating-gateway"), (), "db") is None
+    assert answers.find(entry(), sidecars(Kind="terminating-gateway"), {}, "db") is None
 
 
 def test_row_belongs_to_the_instance_whose_address_and_port_it_names():
     def find(**service):
-        return answers.find(entry(ID="b", Ports=[], **service), sidecars(), [entry()], "db")
+        owners = answers.owners_by_port([entry(ID="outside the mesh"), entry()], sidecars())
+        return answers.find(entry(ID="b", Ports=[], **service), sidecars(), owners, "db")
 
     assert find(Port=9090).row[:3] == ("db", "dc1/vm1/p", ("", "grpc"))
     assert find(Port=9091) is find(Port=9090, Address="10.0.0.2") is None

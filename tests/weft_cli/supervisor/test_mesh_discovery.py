@@ -6,7 +6,9 @@ from types import SimpleNamespace
 import click
 import pytest
 
+from tests.support.waiting import until
 from weft.kernel.errors import Unavailable
+from weft.protocol.peers import split_qualified
 from weft.protocol.rows import UNLIKE_ANY, Readiness, Row
 from weft_cli.client.api import ApiError
 from weft_cli.discovery.answers import Found
@@ -19,6 +21,28 @@ from weft_cli.supervisor.core import Core, HealthResult
 from weft_cli.supervisor.instance import Instance, Upstream
 
 
+class Catalog:
+    """The API of a registry that lists `services`, of which some have a `failover`."""
+
+    def __init__(self):
+        self.services = set()
+        self.failover = {}
+
+    def fresh_copy(self, timeout_s):
+        return self
+
+    def call(self, method, path, query):
+        assert (method, path) == ("GET", "/v1/catalog/services")
+        return {
+            name: [] for name, peer in map(split_qualified, self.services) if peer == query.get("peer", "")
+        }
+
+    def get(self, path):
+        name = path.removeprefix("/v1/discovery-chain/")
+        targets = map(split_qualified, {name, self.failover.get(name, name)})
+        return {"Chain": {"Targets": {name: {"Service": name, "Peer": peer} for name, peer in targets}}}
+
+
 class Parts:
     def __init__(self, monkeypatch):
         self.instance = Instance("web", "web", upstreams=(Upstream("local", socket_path="/s"),))
@@ -26,11 +50,14 @@ class Parts:
         self.is_up = True
         self.taken = []
         self.registrations = self.questions = 0
+        self.api = Catalog()
+        self.released = []
         self.core = Core()
         self.is_idle = asyncio.Event()
         self.is_idle.set()
         ports = iter(range(61000, 62000))
         monkeypatch.setattr(mesh_discovery, "pick_port", lambda *_: next(ports))
+        monkeypatch.setattr(mesh_discovery, "release_port", self.released.append)
         monkeypatch.setattr(mesh_discovery.RowsChannel, "ask", self._ask)
         sidecar = SimpleNamespace(ready_file=None)
         self.checks = Checks()
@@ -49,6 +76,7 @@ class Parts:
         self.registrations += 1
 
     async def upstream(self, service, health_index=1, likeness=0):
+        self.api.services.add(service)
         found = Found("id", Row(service, "dc1/vm1/id", ("",), likeness), (80,), {}, health_index)
         (host,), ports = await self.discovery.addresses([found])
         return host, ports[0]
@@ -76,6 +104,52 @@ async def test_burst_of_look_ups_costs_one_registration_up_to_the_bound(parts):
     assert await parts.upstream("s0") == found[0] and await parts.upstream("local")
 
 
+@pytest.fixture
+def small(monkeypatch):
+    """There is room for five services, beside the declared one."""
+    monkeypatch.setattr(mesh_discovery, "SERVICES_MAX", 6)
+    monkeypatch.setattr(mesh_discovery, "WATCHED_FROM", 3)
+
+
+async def test_services_that_have_gone_make_room_and_the_others_keep_their_addresses(parts, small):
+    held = {name: await parts.upstream(name) for name in ("db", "pay@west", "moved")}
+    parts.api.services ^= {"moved", "spare@west"}
+    parts.api.failover["moved"] = "spare@west"
+    for name in "a", "b@west", "c", "d", "e", "f":
+        await parts.upstream(name)
+        parts.api.services.remove(name)
+    state = parts.discovery.state
+    assert [upstream.service for upstream in parts.instance.discovered] == [*state.ports] == [*held, "e", "f"]
+    assert [row.service for row in state.rows.values()] == [*state.ports]
+    assert all(state.rows[host].service == name for name, (host, _) in held.items())
+    assert len({*parts.released} - {*state.ports.values()}) == 4
+
+
+async def test_service_that_is_only_being_replaced_is_the_last_to_make_room(parts, small):
+    for name in "a", "b", "c", "d", "db":
+        await parts.upstream(name)
+        parts.api.services.remove(name)
+    await parts.upstream("e")
+    await parts.upstream("f")
+    assert [*parts.discovery.state.ports] == ["c", "d", "db", "e", "f"]
+
+
+async def test_service_that_returns_gets_its_address_back_once_the_sidecar_serves_it(parts, small):
+    first = await parts.upstream("a")
+    parts.api.services.remove("a")
+    for name in "bcdef":
+        await parts.upstream(name)
+    parts.api.services.remove("b")
+    parts.is_up = False
+    asking = asyncio.ensure_future(parts.upstream("a"))
+    await until(lambda: any(row.service == "a" for row in parts.discovery.state.rows.values()), "it is added")
+    again = asyncio.ensure_future(parts.upstream("a"))
+    await asyncio.sleep(0)
+    assert not again.done()
+    parts.is_up = True
+    assert await asking == await again == first
+
+
 async def test_known_address_is_named_while_sidecar_and_registry_are_down(parts):
     known = await parts.upstream("a")
     parts.is_up = False
@@ -100,6 +174,7 @@ async def test_refused_upstream_does_not_spoil_the_others(parts):
     found = await asyncio.gather(*map(parts.upstream, ("a", "bad", "b")), return_exceptions=True)
     assert [type(result) for result in found] == [tuple, Unavailable, tuple]
     assert [upstream.service for upstream in parts.instance.discovered] == ["a", "b"]
+    assert parts.released and not {*parts.released} & {*parts.discovery.state.ports.values()}
 
 
 async def test_port_that_another_program_has_taken_is_never_named(parts, monkeypatch):

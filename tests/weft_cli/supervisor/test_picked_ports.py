@@ -155,3 +155,11 @@ def test_unusable_port_is_refused_in_one_line(line, said, capsys, monkeypatch):
     assert program.run(line.split()) == 2
     (error,) = capsys.readouterr().err.splitlines()
     assert said in error
+
+
+def test_released_port_can_be_picked_again(monkeypatch):
+    monkeypatch.setattr(picked_ports, "lock", local_lock.lock)
+    port = picked_ports.pick_port("a service that goes", ())
+    picked_ports.release_port(port)
+    assert picked_ports.pick_port("a service that goes", ()) == port
+    picked_ports.release_port(port)
