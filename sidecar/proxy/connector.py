@@ -276,9 +276,9 @@ class Connector:
 
     def _use_other_connections(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
         """At MaxConnections, moves the endpoint's queued requests to an instance that has a connection."""
-        other = next((live for live in self.pool.live if live.conns or live.connecting), None)
         for exchange in list(group.pending):
             self.dequeue(exchange, endpoint)
+            other = self.pool.pick_connected(exchange)
             if other is None:
                 message = f"weft: too many connections to {self.pool.name}"
                 reply_locally(

@@ -122,6 +122,10 @@ class Pool:
         """
         return self.only_live
 
+    def pick_connected(self, exchange: Exchange) -> Endpoint | None:
+        """An instance that has or dials a connection, for a request for which no further one may be made."""
+        return next((live for live in self.live if live.conns or live.connecting), None)
+
     def enqueue(self, exchange: Exchange, endpoint: Endpoint | None) -> None:
         """Queues the request until a connection to `endpoint` has room. Fails it if `endpoint` is None."""
         if endpoint is None:

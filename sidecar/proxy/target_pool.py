@@ -146,6 +146,13 @@ class TargetPool(Pool):
             return NoInstance.WAIT
         return NoInstance.FAIL if picked else usual
 
+    def pick_connected(self, exchange: Exchange) -> Endpoint | None:
+        pin = pinned.pin_of(exchange)
+        if pin is None or not self.pins.is_home_of(pin):
+            return super().pick_connected(exchange)
+        unconnected = {other for other in self.endpoints.values() if not (other.conns or other.connecting)}
+        return self.pins.pick(pin, True, unconnected, lambda alike: alike[0])
+
     def unreachable_reason(self) -> str:
         """Returns why healthy instances are unreachable, or "". Only `PeerPool` ever has a reason."""
         return ""

@@ -140,6 +140,14 @@ async def test_member_that_is_dialled_directly_has_no_stand_in(site):
     assert await site.served("q") == {NO_ANSWER}
 
 
+async def test_only_an_instance_with_the_same_tags_takes_calls_at_the_connection_limit(site):
+    await site.mesh.write(
+        entry("defaults", "web", UpstreamConfig={"Defaults": {"Limits": {"MaxConnections": 1}}})
+    )
+    assert await site.served("q") == await site.served("r") == {"q"}
+    assert await site.served("p") == {"connections_full"}
+
+
 async def test_request_that_was_sent_is_retried_only_at_its_own_instance(site):
     route = {"Destination": {"NumRetries": 2, "RetryOnStatusCodes": [500]}}
     await site.mesh.write(HTTP, entry("router", "api", Routes=[route]))
