@@ -49,29 +49,34 @@ def start_orders(host, name, tag, port, token=OPERATOR):
 
 
 @pytest.fixture(scope="module")
-def hosts(tmp_path_factory):
+def machines(tmp_path_factory):
+    with lan(tmp_path_factory.mktemp("lan")) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def hosts(machines):
     """`first`, a primary, runs beside the server. `web` runs on vm, and has called it once when it is up."""
-    with lan(tmp_path_factory.mktemp("lan")) as machines:
-        s1 = machines.host("s1")
-        vm = machines.host("vm")
-        for host in (s1, vm):
-            host.write("/root/app.py", APPLICATION)
-            host.write("/etc/resolv.conf", "nameserver 127.0.0.1\n", 0o644)
-        s1.start("weft server --data-dir /var/lib/weft --bind 10.0.0.1 --init")
-        read = f"cat {KEYS}/agents.join || true"
-        vm.write("/root/agents.join", eventually(lambda: s1.run(read), "the cluster stands"))
-        vm.write("/root/team.token", team_token(lambda typed: s1.run(f"weft {typed} {OPERATOR}")))
-        vm.start(AGENT)
-        start_orders(s1, "first", "primary", 9010)
-        s1.run(f"weft intention create web orders {OPERATOR}")
-        eventually(lambda: vm.run("dig +short orders.service.consul", check=False) == "10.0.0.1\n", "DNS")
-        vm.start(
-            "echo $$ > web.pid; exec weft run --token-file team.token --service web --redirect "
-            f"--catch-catalog --user {WEB} --drain-timeout 1 -- "
-            "sh -c 'curl -qs orders.service.consul:9010; echo \" ended\"; exec sleep infinity' > web.out"
-        )
-        eventually(lambda: "ended" in vm.run("cat web.out", check=False), "the application has started")
-        yield s1, vm
+    s1 = machines.host("s1")
+    vm = machines.host("vm")
+    for host in (s1, vm):
+        host.write("/root/app.py", APPLICATION)
+        host.write("/etc/resolv.conf", "nameserver 127.0.0.1\n", 0o644)
+    s1.start("weft server --data-dir /var/lib/weft --bind 10.0.0.1 --init")
+    read = f"cat {KEYS}/agents.join || true"
+    vm.write("/root/agents.join", eventually(lambda: s1.run(read), "the cluster stands"))
+    vm.write("/root/team.token", team_token(lambda typed: s1.run(f"weft {typed} {OPERATOR}")))
+    vm.start(AGENT)
+    start_orders(s1, "first", "primary", 9010)
+    s1.run(f"weft intention create web orders {OPERATOR}")
+    eventually(lambda: vm.run("dig +short orders.service.consul", check=False) == "10.0.0.1\n", "DNS")
+    vm.start(
+        "echo $$ > web.pid; exec weft run --token-file team.token --service web --redirect "
+        f"--catch-catalog --user {WEB} --drain-timeout 1 -- "
+        "sh -c 'curl -qs orders.service.consul:9010; echo \" ended\"; exec sleep infinity' > web.out"
+    )
+    eventually(lambda: "ended" in vm.run("cat web.out", check=False), "the application has started")
+    return s1, vm
 
 
 @pytest.fixture(autouse=True)
@@ -114,6 +119,32 @@ def test_srv_records_lead_to_their_instances_and_a_cached_one_to_its_like(hosts)
     s1.write("/root/other.json", json.dumps({"Name": "other", "Port": 9020}))
     s1.run(f"weft services register {OPERATOR} other.json")
     eventually(lambda: call(vm, "10.0.0.1:9020") == "plain at other:9020", "the address has a new owner")
+
+
+@pytest.mark.long
+def test_a_new_machine_gets_the_calls_to_the_address_of_a_dead_one(hosts, machines):
+    def start(host, service):
+        for name in "app.py", "agents.join":
+            host.write(f"/root/{name}", vm.run(f"cat {name}"))
+        host.write("/root/team.token", s1.run(f"cat {KEYS}/management.token"))
+        s1.run(f"weft intention create web {service} {OPERATOR}")
+        host.start(AGENT)
+        eventually(lambda: host.name in s1.run(f"weft catalog nodes {OPERATOR}"), "it has joined")
+        host.start(
+            f"weft run --token-file team.token --service {service} --port 9050 -- "
+            f"python app.py {service} 127.0.0.1 9050"
+        )
+        eventually(lambda: call(vm, f"{address}:9050") == f"web at {service}:9050", f"{service} is caught")
+
+    s1, vm = hosts
+    dead = machines.host("dead")
+    address = dead.address
+    start(dead, "cart")
+    dead.power_off()
+    heir = machines.host("heir")
+    heir.run(f"ip addr del {heir.address}/24 dev eth0 && ip addr add {address}/24 dev eth0")
+    start(heir, "stock")
+    assert "dead" in s1.run(f"weft catalog nodes {OPERATOR}")
 
 
 def test_a_public_port_is_not_caught(hosts):
