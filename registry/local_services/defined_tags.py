@@ -4,7 +4,7 @@ Files are read again at every start and reload, which must not reset tags that w
 file's tags win only if they have changed since the last read.
 """
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from pathlib import Path
 
 import orjson
@@ -26,8 +26,10 @@ class DefinedTags:
     def are_unchanged(self, row: Service) -> bool:
         return row.enable_tag_override and self._tags.get(row.id) == list(row.tags)
 
-    async def save(self, rows: Iterable[Service]) -> None:
-        tags: dict[str, object] = {row.id: list(row.tags) for row in rows if row.enable_tag_override}
+    async def save(self, rows: Iterable[Service], absent: Container[str]) -> None:
+        """Saves the tags of `rows`. The services with `absent` ids keep theirs, as their files may return."""
+        tags = {service_id: old for service_id, old in self._tags.items() if service_id in absent}
+        tags |= {row.id: list(row.tags) for row in rows if row.enable_tag_override}
         if tags != self._tags and self._file:
             saver = saver_of(self._file.parent)
             saver.save(self._file, orjson.dumps(tags))

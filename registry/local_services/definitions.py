@@ -1,13 +1,16 @@
 """Loads this machine's definition files at the start, when they change, and on request.
 
-A definition that leaves its file is deregistered. Ids are saved to disk before they are registered, so this
-also works if the file changes while the process is down. Registrations made through the API are never
-touched.
+A definition that leaves its file is deregistered once it has stayed away for ABSENCE_S. Its file may be
+about to be written again, and a deregistration ends the instance's credential and maintenance for good.
+
+Ids are saved to disk before they are registered, so this also works if the file changes while the process is
+down. Registrations made through the API are never touched.
 """
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Sequence
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,8 +25,9 @@ from weft.kernel.text import YAML_SUFFIXES, decode
 from ..catalog.state import WATCH_EVERYTHING
 from ..errors import DiskFull, ServerTooOld
 from ..replica.port import Log
+from .defined_ids import Ids, Key, collect_ids, ids_of
 from .defined_tags import DefinedTags
-from .definition_files import Definitions, FileService, Permit, allow_any_check, with_sidecar
+from .definition_files import Definitions, FileService, Permit, allow_any_check
 from .definition_shapes import FILE_BYTES_MAX, is_definition_file
 from .registrations import LocalServices
 from .runner import CheckRunner
@@ -34,6 +38,7 @@ log = structlog.get_logger(__name__)
 FILES_MAX = 4096
 IDS_FILE = "defined.json"
 POLL_INTERVAL_S = 0.5  # a changed file is loaded once two polls in a row see the same version
+ABSENCE_S = 10.0  # outlasts a slow template or a swap of folders; a removed instance lingers this long
 RETRY_S = 1.0
 RECHECK_S = 60.0
 _IGNORED_PREFIXES = ("._", ".#")  # prefixes of the side files that macOS and Emacs create
@@ -48,16 +53,6 @@ class DefinitionPaths(NamedTuple):
 
 
 NO_DEFINITIONS = DefinitionPaths()
-
-
-class Ids(NamedTuple):
-    services: frozenset[str] = frozenset()
-    checks: frozenset[str] = frozenset()
-    sidecar_checks: frozenset[str] = frozenset()
-
-    @property
-    def all_checks(self) -> frozenset[str]:
-        return self.checks | self.sidecar_checks
 
 
 async def _noop_callback(_registered: Sequence[FileService]) -> None:
@@ -89,6 +84,9 @@ class DefinitionFiles:
         self._tags = DefinedTags(memory)
         self._seen: Signature = ()  # the files at the last load, even if it failed
         self._loaded = False
+        # When each registration that the files lack is due to go. It is empty while they cannot be read.
+        self._due: dict[Key, float] = {}
+        agent.on_registered = self._hand_over
 
     def read(self) -> Definitions:
         """Parses and returns the definition files, without registering anything.
@@ -105,29 +103,62 @@ class DefinitionFiles:
         """Applies the valid files. While any file is invalid, nothing is deregistered, because that file may
         define the missing services and checks. Raises NoPortLeft, and as `read` and Log.propose do."""
         async with self._turn:
+            was_due = self._due
+            self._due = {}
             self._seen = await asyncio.to_thread(self._stat_files)  # before reading, to miss no change
             defined = await asyncio.to_thread(self.read)
             for line in defined.ignored:
                 log.warning("ignored part of a definition file", detail=line)
-            now = _collect_ids(defined)
+            present = collect_ids(defined)
             others = {row.id for row in self._agent.services()} - self._defined.services
-            _drop_orphan_checks(defined, now.services | others)
+            _drop_orphan_checks(defined, present.services | others)
             for fault in defined.errors:
                 log.error("failed to load a definition; keeping current registrations", error=fault)
-            both = Ids(*(saved | read for saved, read in zip(self._defined, now, strict=True)))
-            now = both if defined.errors else now
-            gone = Ids(both.services - now.services, both.all_checks - now.all_checks)
-            await self._save_ids(both)
+            gone = set[Key]() if defined.errors else self._time_absences(present, was_due)
+            await self._save_ids(self._defined.updated(present))
             specs = [service.spec for service in defined.services]
             await self._agent.register_from_files(specs, defined.checks, self._tags)
             await self._registered(defined.services)
-            await self._agent.deregister_many(sorted(gone.services), sorted(gone.checks))
-            await self._save_ids(now)
+            await self._agent.deregister_many(ids_of("service", gone), ids_of("check", gone))
+            await self._forget(gone)
             self._runner.sync()
             self._loaded = True
-            count = sum(map(len, gone))
-            log.info("loaded definitions", services=len(now.services), checks=len(now.checks), removed=count)
+            log.info(
+                "loaded definitions",
+                services=len(present.services),
+                checks=len(present.checks),
+                absent=len(self._due),
+                removed=len(gone),
+            )
             return defined
+
+    def _time_absences(self, present: Ids, was_due: Mapping[Key, float]) -> set[Key]:
+        """Sets when each registration that the files lack is due to go, and returns those that are."""
+        now = time.monotonic()
+        # A service's block parses only if it is whole, so a check that it lacks was removed on purpose.
+        edited_out = {
+            Key("check", row.id)
+            for row in self._agent.checks()
+            if self._defined.is_nested(row.id) and row.service_id in present.services
+        }
+        gone = set[Key]()
+        for key in self._defined.keys - present.keys:
+            due = was_due.get(key, now + ABSENCE_S)
+            if due <= now or key in edited_out:
+                gone.add(key)
+                due = now + ABSENCE_S  # the next attempt, if this load fails
+            self._due[key] = due
+        return gone
+
+    async def _hand_over(self, keys: Set[Key]) -> None:
+        """Leaves to the API what it has registered in place of an absent definition."""
+        if any(map(self._defined.has, keys)):
+            async with self._turn:
+                await self._forget(keys & self._due.keys())
+
+    async def _forget(self, keys: Set[Key]) -> None:
+        self._due = {key: due for key, due in self._due.items() if key not in keys}
+        await self._save_ids(self._defined.without(keys))
 
     async def _save_ids(self, ids: Ids) -> None:
         if ids != self._defined and self._ids_file:
@@ -175,7 +206,8 @@ class DefinitionFiles:
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
             now = await asyncio.to_thread(self._stat_files)
-            if now == before and now != self._seen:
+            is_due = any(due <= time.monotonic() for due in self._due.values())
+            if now == before and (now != self._seen or is_due):
                 await self._try_reload()
             before = now
 
@@ -237,14 +269,6 @@ def _list_files(where: DefinitionPaths) -> list[Path]:
     return paths
 
 
-def _collect_ids(defined: Definitions) -> Ids:
-    specs = [spec for service in defined.services for spec in with_sidecar(service.spec)]
-    services = frozenset(spec.service.id for spec in specs)
-    of_services = {row.id for service in defined.services for row in service.spec.checks}
-    checks = frozenset(of_services | {spec.id or spec.name for spec in defined.checks})
-    return Ids(services, checks, frozenset(row.id for spec in specs for row in spec.checks) - checks)
-
-
 def _drop_orphan_checks(defined: Definitions, services: frozenset[str]) -> None:
     checks, defined.checks = defined.checks, []
     for spec in checks:
@@ -267,9 +291,10 @@ def _load_ids(file: Path | None) -> Ids:
         return Ids()
     try:
         document = orjson.loads(read_private(file, "definition", FILE_BYTES_MAX * 8))
-        lists = document["services"], document["checks"], document.get("sidecar_checks", ())
+        optional = document.get("sidecar_checks", ()), document.get("service_checks", ())
+        lists = document["services"], document["checks"], *optional
         return Ids(*(frozenset(map(str, names)) for names in lists))
-    except orjson.JSONDecodeError, KeyError, TypeError:
+    except orjson.JSONDecodeError, KeyError, TypeError, AttributeError:
         raise DataDirProblem(
             f"{file}: failed to parse; delete it, then deregister any removed definitions by hand"
         ) from None

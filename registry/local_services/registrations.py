@@ -5,7 +5,7 @@ restart needs, including the definitions of checks.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -36,6 +36,7 @@ from ..replica.writer import Writer
 from .address_change import readdress_check, readdress_service
 from .authorization import authorize_register
 from .check_definition import CheckSpec, clamp_durations
+from .defined_ids import Key, keys_of
 from .defined_tags import DefinedTags
 from .errors import InvalidDefinition, NoPortLeft, NotTtl, UnknownCheck, UnknownService
 from .ineffective import refuse_ineffective
@@ -66,6 +67,7 @@ class LocalServices:
         self._port_free = port_free
         self._scripts = scripts
         self._choosing_port = asyncio.Lock()
+        self.on_registered: Callable[[Set[Key]], Awaitable[None]] | None = None  # after one through the API
 
     def services(self) -> tuple[Service, ...]:
         """This node's services, sorted by id, except the service that represents a server itself."""
@@ -114,14 +116,18 @@ class LocalServices:
         """
         spec = parse_service(definition, self.home, caller)
         registrar = Registrar(caller, is_from_here, is_plain)
+        specs = [spec]
         if spec.sidecar is None:
-            await self._propose([spec], registrar, replace_checks, registrant)
+            await self._propose(specs, registrar, replace_checks, registrant)
         else:
             # A port counts as taken only after the write, so two registrations must not choose at once.
             async with self._choosing_port:
                 port = self._choose_sidecar_port(spec)
-                proxy = expand_sidecar(spec, port, self.node.address, is_from_here=is_from_here)
-                await self._propose([spec, proxy], registrar, replace_checks, registrant)
+                specs.append(expand_sidecar(spec, port, self.node.address, is_from_here=is_from_here))
+                await self._propose(specs, registrar, replace_checks, registrant)
+        if self.on_registered:
+            check_ids = [check.id for part in specs for check in part.checks]
+            await self.on_registered(keys_of([part.service.id for part in specs], check_ids))
         return spec.service.instance_key
 
     async def _propose(
@@ -172,7 +178,7 @@ class LocalServices:
             self._check_script_policy(all_checks, local=True)
             tags = tags or DefinedTags()
             await self._register_batches([self._preserve_tags(row, tags) for row in rows], all_checks)
-            await tags.save(rows)
+            await tags.save(rows, absent={row.id for row in self.services()} - {row.id for row in rows})
 
     def _preserve_tags(self, row: Service, defined: DefinedTags) -> Service:
         old = self._view()[SERVICES].get((row.node, row.id))
@@ -270,6 +276,8 @@ class LocalServices:
         (row,) = Registrar(caller, is_from_here).restrict([row], (), view)
         row = self._preserve_status(view, row)
         await self._writer.propose(lambda stamp: register(stamp, self.node, (), [row]))
+        if self.on_registered:
+            await self.on_registered({Key("check", row.id)})
 
     def _check_script_policy(self, rows: list[Check], *, local: bool = False, is_plain: bool = False) -> None:
         """Raises InvalidDefinition for a forbidden script check. `local` is True for checks from files."""

@@ -2,72 +2,22 @@
 
 import asyncio
 import json
-import os
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
 from registry.acl.caller import UNRESTRICTED
-from registry.agent_sync.local_log import LocalLog
-from registry.agent_sync.store import Store
-from registry.catalog.command import Stamp
 from registry.catalog.tables.checks import CheckDefinition
-from registry.catalog.tables.nodes import Node
 from registry.errors import CommandRefused, ServerTooOld
-from registry.local_services.alias_permissions import permission_lookup
 from registry.local_services.check_definition import CheckSpec
-from registry.local_services.definition_files import FileService
-from registry.local_services.definitions import DefinitionFiles, DefinitionPaths
+from registry.local_services.definitions import ABSENCE_S, DefinitionFiles
 from registry.local_services.errors import InvalidDefinition
-from registry.local_services.probes import Prober
-from registry.local_services.registrations import LocalServices
-from registry.local_services.runner import CheckRunner
 from registry.local_services.scripts import ScriptPolicy
-from registry.replica.writer import Writer
+from tests.registry.local_services.machine import Machine
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
-from weft.kernel.clock import SystemClock
 from weft.kernel.errors import ConfigError, UsageError
-
-NODE = Node("n1", "10.0.0.1", "dc1", "5a0bbd0e-7c4d-4e0f-9c0a-3f2b1d9e8a77")
-Made = Callable[[], DefinitionFiles]
-
-
-class Machine:
-    """One machine's registrations and definition files; `files` made anew is the process started again."""
-
-    def __init__(self, folder: Path, scripts: ScriptPolicy = ScriptPolicy.OFF) -> None:
-        self.folder = folder
-        self.definitions = folder / "definitions"
-        self.definitions.mkdir()
-        self.log = LocalLog.open(Store(folder), NODE, lambda: Stamp(1, os.urandom(16)))
-        clock = SystemClock()
-        self.agent = LocalServices(Writer(self.log, clock, os.urandom), NODE, lambda _: True, scripts)
-        self.prober = Prober()
-        rights = permission_lookup(self.log.view, lambda *_: None)
-        self.runner = CheckRunner(self.log, self.agent, self.prober, clock, lambda: 0.5, rights)
-        self.told: list[FileService] = []
-
-    def files(self) -> DefinitionFiles:
-        async def note(defined: Sequence[FileService]) -> None:
-            self.told.extend(defined)
-
-        paths = DefinitionPaths((), (self.definitions,))
-        return DefinitionFiles(paths, self.agent, self.runner, self.folder, note)
-
-    def write(self, name: str, text: str) -> None:
-        (self.definitions / name).write_text(text)
-
-    def ids(self) -> list[str]:
-        return [row.id for row in self.agent.services()]
-
-    def checks(self) -> dict[str, str]:
-        return {row.id: row.status for row in self.agent.checks()}
-
-    async def close(self) -> None:
-        await self.runner.close()
-        await self.log.close()
 
 
 @pytest.fixture
@@ -75,6 +25,12 @@ async def machine(tmp_path: Path) -> AsyncIterator[Machine]:
     made = Machine(tmp_path)
     yield made
     await made.close()
+
+
+async def reload_for_good(files: DefinitionFiles) -> None:
+    await files.reload()
+    await asyncio.sleep(ABSENCE_S)
+    await files.reload()
 
 
 async def test_reload_deregisters_only_definitions_removed_from_files(machine: Machine) -> None:
@@ -89,7 +45,7 @@ async def test_reload_deregisters_only_definitions_removed_from_files(machine: M
     assert set(machine.checks()) == {"one", "two", "disk"}
     (machine.definitions / "b.json").unlink()
     machine.write("a.hcl", 'service { name = "a" check { id = "two" ttl = "9s" } }')
-    await files.reload()
+    await reload_for_good(files)
     assert machine.ids() == ["a", "by-api"]
     assert set(machine.checks()) == {"two"}
 
@@ -100,7 +56,7 @@ async def test_removing_sidecar_block_deregisters_sidecar(machine: Machine) -> N
     await files.reload()
     assert machine.ids() == ["a", "a-sidecar-proxy"]
     machine.write("a.hcl", 'service { name = "a" }')
-    await files.reload()
+    await reload_for_good(files)
     assert machine.ids() == ["a"]
     assert not machine.checks()
 
@@ -144,15 +100,15 @@ async def test_service_stays_while_check_file_still_references_it(machine: Machi
         await files.reload()
     assert (machine.ids(), set(machine.checks())) == (["a"], {"c"})
     (machine.definitions / "b.hcl").unlink()
-    await files.reload()
+    await reload_for_good(files)
     assert (machine.ids(), set(machine.checks())) == ([], set())
 
 
-async def test_definition_removed_while_stopped_is_deregistered_on_start(machine: Machine) -> None:
+async def test_definition_removed_while_stopped_is_deregistered_after_the_start(machine: Machine) -> None:
     machine.write("a.hcl", 'service { name = "a" } service { name = "b" }')
     await machine.files().reload()
     machine.write("a.hcl", 'service { name = "b" }')
-    await machine.files().reload()
+    await reload_for_good(machine.files())
     assert machine.ids() == ["b"]
 
 
@@ -246,7 +202,7 @@ async def test_definition_file_changes_are_reloaded_automatically(machine: Machi
         machine.write("a.hcl", 'service { name = "a" port = 7 }')
         await until(lambda: machine.ids() == ["a", "b"], "both are read")
         (machine.definitions / "a.hcl").unlink()
-        await until(lambda: machine.ids() == ["b"], "and its end is noticed")
+        await until(lambda: machine.ids() == ["b"], "and its end is noticed", within_s=ABSENCE_S + 2)
     finally:
         await tasks.close()
 

@@ -22,7 +22,11 @@ GUARDING = re.compile("acl|right|token|permission|denied|test_apply.py|test_tap.
 
 SERVER_ONLY = {
     "it calls the prober, and no registry": ("test_several_addresses.py", "test_http_probe.py"),
-    "it builds its own prober or runner": ("test_shortage.py",),
+    "it builds its own prober or runner": (
+        "test_absent_definitions.py",
+        "test_definitions_reload.py",
+        "test_shortage.py",
+    ),
     "it reads a server's audit log, sets its limits, or needs its cache of encoded reads": (
         "test_audit.py",
         "test_limits.py",
