@@ -315,6 +315,7 @@ class Sidecar:
             )
             self._handover.start()
         if self._takeover is not None:
+            self._sockets.take_over()
             self._takeover.notify_serving(self._config.linger_s)
             self._tasks.spawn(self._release_unclaimed(), "listeners of the predecessor")
 

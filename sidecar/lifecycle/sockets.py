@@ -12,13 +12,18 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Protocol
 
+import structlog
+
 from weft.host.own_address import address_family
 from weft.host.socket_channel import UNIX
 from weft.kernel.errors import EnvironmentProblem, PortTaken
 
 from ..config.traffic import Address
+from .twin import Twin
 
 BACKLOG = 4096  # the listen backlog; large enough for many callers that reconnect at once
+
+log = structlog.get_logger(__name__)
 
 
 class Binder(Protocol):
@@ -35,6 +40,8 @@ class Sockets:
 
     An address without `inherited` sockets gets `copies` new ones, and the kernel balances over them. The
     sockets of the addresses in `kept` stay open without a listener, because the supervisor holds them too.
+    The files of inherited Unix sockets are the predecessor's until `take_over`, and the successor's after
+    `hand_over`. Only in between does a release remove them.
     """
 
     def __init__(self, copies: int = 1, inherited: Iterable[tuple[str, socket.socket]] = ()) -> None:
@@ -44,8 +51,25 @@ class Sockets:
             self._held.setdefault(name, []).append(bound)
         self._unclaimed = set(self._held)
         self._handed_over = False
+        self._borrowed = {name for name in self._held if name.startswith(UNIX)}
+        self._twins: dict[str, Twin] = {}
+        for name in self._borrowed:
+            self._add_twin(name)
         self.kept: set[str] = set()
         self.changed = asyncio.Event()  # `kept`, or the sockets of an address
+
+    def _add_twin(self, name: str) -> None:
+        try:
+            self._twins[name] = Twin(Path(name.removeprefix(UNIX)), BACKLOG)
+        except OSError as error:
+            log.warning("failed to renew a socket's file", address=name, error=error.strerror)
+            return
+        # The first socket stays, since a container may have mounted its file. The last has waiting callers.
+        sockets = self._held[name]
+        for outdated in sockets[1:-1]:
+            outdated.close()
+        del sockets[1:-1]
+        sockets.append(self._twins[name].socket)
 
     async def bind(self, address: Address) -> list[socket.socket]:
         return [bound.dup() for bound in self.get_or_bind(address)]
@@ -95,12 +119,17 @@ class Sockets:
     def release_named(self, name: str) -> None:
         if name in self.kept:
             self._unclaimed.add(name)
-        elif self._close_named(name) and name.startswith(UNIX) and not self._handed_over:
+            return
+        owns_file = name.startswith(UNIX) and name not in self._borrowed and not self._handed_over
+        if self._close_named(name) and owns_file:
             with contextlib.suppress(OSError):
                 Path(name.removeprefix(UNIX)).unlink()
 
     def _close_named(self, name: str) -> bool:
         self._unclaimed.discard(name)
+        self._borrowed.discard(name)
+        if twin := self._twins.pop(name, None):
+            twin.close()
         sockets = self._held.pop(name, [])
         for sock in sockets:
             sock.close()
@@ -115,15 +144,26 @@ class Sockets:
         for name, sockets in self._held.items():
             yield from ((name, sock) for sock in sockets)
 
+    def take_over(self) -> None:
+        """Makes the inherited Unix sockets' files ours. Call it just before the predecessor stops."""
+        for name, twin in self._twins.items():
+            try:
+                twin.take_place()
+            except OSError as error:
+                log.warning("failed to renew a socket's file", address=name, error=error.strerror)
+                self._held[name] = self._held[name][:-1]
+                self.changed.set()
+                twin.close()
+        self._twins.clear()
+        self._borrowed.clear()
+
     def hand_over(self) -> None:
         """Records that a new process serves the sockets, so that this one keeps their Unix socket files."""
         self._handed_over = True
 
     def close(self) -> None:
-        for sockets in self._held.values():
-            for sock in sockets:
-                sock.close()
-        self._held.clear()
+        for name in list(self._held):
+            self._close_named(name)
 
 
 def address_of(bound: socket.socket, declared: Address) -> Address:

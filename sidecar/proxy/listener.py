@@ -36,8 +36,10 @@ class Listener:
 
     async def _create_server(self, bound: socket.socket, tls: bool) -> asyncio.AbstractServer:
         loop = asyncio.get_running_loop()
-        if self.address.path:
-            return await loop.create_unix_server(self._accept, sock=bound.dup(), backlog=BACKLOG)
+        if self.address.path:  # the binder removes the file, since other processes may serve it too
+            return await loop.create_unix_server(
+                self._accept, sock=bound.dup(), backlog=BACKLOG, cleanup_socket=False
+            )
         tune_socket(bound, tls=tls)
         return await loop.create_server(self._accept, sock=bound.dup(), backlog=BACKLOG)
 

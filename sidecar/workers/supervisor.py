@@ -318,7 +318,8 @@ class WorkerPool:
             self._queue_message(worker, Kind.BOUND, problem.encode(), message.request_id)
             return
         self._users.setdefault(str(address), set()).add(worker)
-        own = sockets[worker.number :: len(self._workers)] or [sockets[worker.number % len(sockets)]]
+        share = sockets[worker.number :: len(self._workers)] or [sockets[worker.number % len(sockets)]]
+        own = sockets if address.path else share  # the kernel does not balance over Unix sockets
         self._queue_message(worker, Kind.BOUND, b"", message.request_id, own[:DESCRIPTORS_MAX])
 
     def _release(self, name: str) -> None:

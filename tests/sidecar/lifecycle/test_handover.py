@@ -47,6 +47,7 @@ async def test_hot_restarted_sidecar_inherits_listening_sockets(tmp_path: Path) 
     assert [name for name, _ in heir.sockets] == [f"127.0.0.1:{port}", f"unix:{path}"]
     new = Sockets(inherited=heir.sockets)
     assert old.taken == 0
+    new.take_over()
     heir.notify_serving()
     await until(lambda: old.taken, "the old one is told")
     old.sockets.release(Address("127.0.0.1", port))
@@ -54,8 +55,8 @@ async def test_hot_restarted_sidecar_inherits_listening_sockets(tmp_path: Path) 
     await old.close()
     assert path.exists()
     for address in (Address("127.0.0.1", port), Address(path=str(path))):
-        (listening,) = await new.bind(address)  # bound already, or this would be refused
-        listening.close()
+        for listening in await new.bind(address):  # bound already, or this would be refused
+            listening.close()
     (waiting,) = new.get_or_bind(Address("127.0.0.1", port))
     with socket.create_connection(("127.0.0.1", port)):
         waiting.setblocking(True)
