@@ -28,7 +28,7 @@ async def server(tmp_path, monkeypatch):
 
 async def test_unresponsive_address_is_skipped_and_host_header_is_kept(server, monkeypatch):
     resolve(monkeypatch, SILENT, LIVE, name="localhost")
-    exporter = exporter_for(f"https://localhost:{server.port}")
+    exporter = exporter_for(f"https://localhost:{server.port}", lambda _: None)
     waited_for, connect = [], socket.socket.connect
 
     def noting(self, address):
@@ -47,7 +47,7 @@ async def test_unresponsive_address_is_skipped_and_host_header_is_kept(server, m
 async def test_chosen_address_must_pass_tls_hostname_check(server, monkeypatch):
     resolve(monkeypatch, CLOSED, LIVE)
     monkeypatch.setattr("sidecar.telemetry.otlp.TIMEOUT_S", 0.5)
-    exporter = exporter_for(f"https://{NAME}:{server.port}")
+    exporter = exporter_for(f"https://{NAME}:{server.port}", lambda _: None)
     assert not await asyncio.to_thread(exports, exporter)
     exporter.shutdown()
     assert not server.asked
@@ -58,7 +58,7 @@ def test_chosen_address_is_reused_during_dns_outage(monkeypatch):
     resolve(monkeypatch, CLOSED, LIVE)
     look_up = socket.getaddrinfo
     with http_collector() as received:
-        exporter = exporter_for(received.endpoint.replace(LIVE, NAME))
+        exporter = exporter_for(received.endpoint.replace(LIVE, NAME), lambda _: None)
         assert exports(exporter)
 
         def failing(host, *more, **named):

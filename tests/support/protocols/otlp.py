@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from concurrent import futures
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Any
+from typing import Any, NamedTuple
 
 import grpc
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_service_pb2_grpc
@@ -43,13 +43,25 @@ def ended(direction: Direction = Direction.OUTBOUND, grpc: bool = True, status: 
     )
 
 
+class HttpAnswer(NamedTuple):
+    status: int = 200
+    fields: tuple[tuple[str, str], ...] = ()
+    body: bytes = b""
+
+
+class GrpcRefusal(NamedTuple):
+    code: grpc.StatusCode
+    trailers: tuple[tuple[str, bytes], ...] = ()
+
+
 class Received:
-    """What came, in order."""
+    """What came, in order. The collector gives the `answers` first, and then accepts everything."""
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
         self.requests: list[trace_service_pb2.ExportTraceServiceRequest] = []
         self.api_keys: list[str | None] = []  # the header x-api-key of each request over HTTP
+        self.answers: list[Any] = []
 
     def spans(self) -> list[Span]:
         return [
@@ -77,7 +89,11 @@ def grpc_collector() -> Iterator[Received]:
     class Service(trace_service_pb2_grpc.TraceServiceServicer):
         def Export(self, request: Any, context: Any) -> Any:
             received.requests.append(request)
-            return trace_service_pb2.ExportTraceServiceResponse()
+            answer = received.answers.pop(0) if received.answers else None
+            if isinstance(answer, GrpcRefusal):
+                context.set_trailing_metadata(answer.trailers)
+                context.abort(answer.code, "secret")
+            return answer or trace_service_pb2.ExportTraceServiceResponse()
 
     trace_service_pb2_grpc.add_TraceServiceServicer_to_server(Service(), server)
     server.start()
@@ -96,11 +112,14 @@ def http_collector() -> Iterator[Received]:
             if self.path == "/v1/traces" and self.headers["Content-Type"] == "application/x-protobuf":
                 received.api_keys.append(self.headers["x-api-key"])
                 received.requests.append(request)
-                self.send_response(200)
+                answer = received.answers.pop(0) if received.answers else HttpAnswer()
             else:
-                self.send_response(404)
-            self.send_header("Content-Length", "0")
+                answer = HttpAnswer(404)
+            self.send_response(answer.status)
+            for name, value in (*answer.fields, ("Content-Length", str(len(answer.body)))):
+                self.send_header(name, value)
             self.end_headers()
+            self.wfile.write(answer.body)
 
         def log_message(self, *_: Any) -> None:
             pass
