@@ -17,8 +17,9 @@ from weft.protocol.scraping import (
     ScrapeFailed,
     Source,
     metrics_socket,
+    relayed_content_type,
 )
-from weft.telemetry.exposition import Format, negotiate
+from weft.telemetry.exposition import negotiate
 
 CAUSE_CHARS_MAX = 200  # of a sidecar's words for a failed scrape; its own are shorter
 
@@ -32,7 +33,7 @@ class StreamScraper:
         self._waiting: dict[int, asyncio.Future[Scraped]] = {}
         self._pending = Counter[Source]()  # so that a slow application leaves room for its sidecar's scrapes
 
-    async def scrape(self, source: Source, form: Format) -> MetricsPage:
+    async def scrape(self, source: Source, accept: str) -> MetricsPage:
         """Raises ScrapeFailed."""
         if self._pending[source] >= SCRAPES_MAX:
             raise ScrapeFailed(f"{SCRAPES_MAX} scrapes are already pending")
@@ -40,14 +41,14 @@ class StreamScraper:
         self._waiting[number] = asyncio.get_running_loop().create_future()
         self._pending[source] += 1
         try:
-            self._ask(_request(source, Scrape(id=number, accept=form.value)))
+            self._ask(_request(source, Scrape(id=number, accept=accept)))
             answer = await self._waiting[number]
         finally:
             del self._waiting[number]
             self._pending[source] -= 1
         if not answer.gzip:
             raise ScrapeFailed(_one_line(answer.error) or "the metrics page is too large")
-        return MetricsPage(negotiate(answer.content_type or form.value), answer.gzip)
+        return MetricsPage(relayed_content_type(answer.content_type or negotiate(accept).value), answer.gzip)
 
     def on_response(self, answer: Scraped) -> None:
         waiting = self._waiting.get(answer.id)
@@ -61,9 +62,9 @@ def _request(source: Source, scrape: Scrape) -> ObservationRequest:
     return ObservationRequest(scrape=scrape)
 
 
-async def scrape_locally(instance_key: str, source: Source, form: Format) -> MetricsPage | None:
+async def scrape_locally(instance_key: str, source: Source, accept: str) -> MetricsPage | None:
     """Returns None if no such sidecar runs here. Raises ScrapeFailed. The caller sets the time-out."""
-    fields = {"Host": "localhost", "Accept": form.value, "Accept-Encoding": "gzip"}
+    fields = {"Host": "localhost", "Accept": accept, "Accept-Encoding": "gzip"}
     # aiohttp cannot be used: it connects through the loop, and uvloop refuses abstract socket names.
     with socket.socket(socket.AF_UNIX) as connection:
         connection.setblocking(False)
@@ -81,7 +82,9 @@ async def scrape_locally(instance_key: str, source: Source, form: Format) -> Met
         raise ScrapeFailed(_one_line(body.decode(errors="replace")))
     if len(body) > GZIP_BYTES_MAX:
         raise ScrapeFailed("the metrics page is too large")
-    return MetricsPage(negotiate(response.fields.get(b"content-type", b"").decode("latin-1")), body)
+    return MetricsPage(
+        relayed_content_type(response.fields.get(b"content-type", b"").decode("latin-1")), body
+    )
 
 
 def _one_line(cause: str) -> str:

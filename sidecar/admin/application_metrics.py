@@ -1,6 +1,7 @@
 """Fetches the application's own metrics for the registry's relay.
 
-A scrape chooses only between two formats. All else in the request comes from the sidecar's flags.
+A scrape chooses only the format, its version and the escaping of names.
+All else in the request comes from the sidecar's flags.
 """
 
 import asyncio
@@ -14,8 +15,14 @@ from weft import __version__
 from weft.kernel import dialling
 from weft.kernel.addresses import join_host_port
 from weft.kernel.outgoing.http1 import BadResponse, Response, encode_head, exchange
-from weft.protocol.scraping import GZIP_BYTES_MAX, SCRAPES_MAX, MetricsPage, ScrapeFailed
-from weft.telemetry.exposition import Format, negotiate
+from weft.protocol.scraping import (
+    GZIP_BYTES_MAX,
+    SCRAPES_MAX,
+    MetricsPage,
+    ScrapeFailed,
+    relayed_accept,
+    relayed_content_type,
+)
 
 from ..config.options import MetricsEndpoint
 from .server import Headers, Page, text_page
@@ -23,11 +30,6 @@ from .server import Headers, Page, text_page
 TIMEOUT_S = 7.0  # below the relay's, so that the scraper learns who was slow
 PAGE_BYTES_MAX = 16 * 1024 * 1024  # uncompressed; some 150,000 series, which the sidecar holds in memory
 GZIP_LEVEL = 4  # higher levels take far longer, and gain a tenth
-_ACCEPT = {
-    Format.TEXT: "text/plain;version=0.0.4,*/*;q=0.1",
-    Format.OPENMETRICS: "application/openmetrics-text;version=1.0.0,"
-    "application/openmetrics-text;version=0.0.1;q=0.75,text/plain;version=0.0.4;q=0.5,*/*;q=0.1",
-}
 _TOO_LARGE = (
     f"the application's page is over {PAGE_BYTES_MAX >> 20} MiB, or {GZIP_BYTES_MAX >> 20} MiB compressed"
 )
@@ -45,7 +47,7 @@ class ApplicationMetrics:
         self._pending += 1
         try:
             async with asyncio.timeout(TIMEOUT_S):
-                return await self._fetch(negotiate(accept))
+                return await self._fetch(accept)
         except TimeoutError:
             raise ScrapeFailed(f"the application did not answer within {TIMEOUT_S:g} s") from None
         except BadResponse as error:
@@ -64,13 +66,13 @@ class ApplicationMetrics:
             found = await self.scrape(headers.get("accept", ""))
         except ScrapeFailed as error:
             return text_page(HTTPStatus.BAD_GATEWAY, str(error))
-        return Page(HTTPStatus.OK, found.form.value, found.gzip, is_gzip=True)
+        return Page(HTTPStatus.OK, found.content_type, found.gzip, is_gzip=True)
 
-    async def _fetch(self, form: Format) -> MetricsPage:
+    async def _fetch(self, accept: str) -> MetricsPage:
         fields = {
             "Host": join_host_port("localhost", self._endpoint.port),
             "User-Agent": f"weft/{__version__}",
-            "Accept": _ACCEPT[form],
+            "Accept": f"{relayed_accept(accept)},*/*;q=0.001",
             "Accept-Encoding": "identity",
             "Connection": "close",
         }
@@ -80,7 +82,7 @@ class ApplicationMetrics:
                 raise ScrapeFailed(f"the application answered with status {response.status}, not 200")
             body = await response.read_body(PAGE_BYTES_MAX + 1)
         packed = await asyncio.to_thread(_pack, body, _field(response, b"content-encoding"))
-        return MetricsPage(negotiate(_field(response, b"content-type")), packed)
+        return MetricsPage(relayed_content_type(_field(response, b"content-type")), packed)
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         try:

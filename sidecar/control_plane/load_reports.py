@@ -191,7 +191,7 @@ class _Stream:
             if self._scrape_application is None:
                 raise ScrapeFailed(NO_APP_METRICS)
             page = await self._scrape_application(scrape.accept)
-            answer = Scraped(id=scrape.id, gzip=page.gzip, content_type=page.form.value)
+            answer = Scraped(id=scrape.id, gzip=page.gzip, content_type=page.content_type)
         except ScrapeFailed as error:
             answer = Scraped(id=scrape.id, error=str(error))
         await self._queue.put(Observation(scraped=answer))

@@ -11,8 +11,14 @@ from typing import Annotated, Literal
 from weft.answers.agent import ScrapeTarget
 from weft.answers.marks import Media
 from weft.kernel.pacing import collect_in_slices
-from weft.protocol.scraping import PAGE_BYTES_MAX, SCRAPE_TIMEOUT_S, MetricsPage, ScrapeFailed, Source
-from weft.telemetry.exposition import Format, negotiate
+from weft.protocol.scraping import (
+    PAGE_BYTES_MAX,
+    SCRAPE_TIMEOUT_S,
+    MetricsPage,
+    ScrapeFailed,
+    Source,
+    relayed_accept,
+)
 
 from ...acl.access import Access
 from ...catalog.tables.services import Service, get_instance
@@ -113,15 +119,15 @@ def _authorize(call: Call) -> None:
 
 async def _relay(call: Call, source: Source) -> Reply:
     key = _INSTANCE.of(call.query)
-    form = negotiate(call.headers.get("Accept", ""))
+    accept = relayed_accept(call.headers.get("Accept", ""))
     if (row := get_instance(call.parts.log.view(), key)) is None:
         raise NotFound("Unknown instance: pass ?instance=DATACENTER/NODE/ID, as listed by weft proxies")
     try:
         async with asyncio.timeout(SCRAPE_TIMEOUT_S):
-            page = await _scrape(call, row, source, form)
+            page = await _scrape(call, row, source, accept)
         if "gzip" in call.headers.get("Accept-Encoding", "").lower():
-            return Reply(200, page.gzip, page.form.value, _NO_SNIFFING | {"Content-Encoding": "gzip"})
-        return Reply(200, await asyncio.to_thread(_gunzip, page.gzip), page.form.value, _NO_SNIFFING)
+            return Reply(200, page.gzip, page.content_type, _NO_SNIFFING | {"Content-Encoding": "gzip"})
+        return Reply(200, await asyncio.to_thread(_gunzip, page.gzip), page.content_type, _NO_SNIFFING)
     except ScrapeFailed as error:
         cause = str(error)
     except TimeoutError:
@@ -129,11 +135,11 @@ async def _relay(call: Call, source: Source) -> Reply:
     return Reply(503, f"Failed to scrape {source.name.lower()} {key}: {cause}; see weft proxies".encode())
 
 
-async def _scrape(call: Call, row: Service, source: Source, form: Format) -> MetricsPage:
+async def _scrape(call: Call, row: Service, source: Source, accept: str) -> MetricsPage:
     for key in dict.fromkeys(credential_keys(row)):
         if call.parts.is_server and (stream := call.parts.server.tap_hub.find_stream(key)):
-            return await stream.scraper.scrape(source, form)
-        if row.node == call.parts.agent.node.name and (page := await scrape_locally(key, source, form)):
+            return await stream.scraper.scrape(source, accept)
+        if row.node == call.parts.agent.node.name and (page := await scrape_locally(key, source, accept)):
             return page
     raise ScrapeFailed("the sidecar is not connected to this agent or server")
 

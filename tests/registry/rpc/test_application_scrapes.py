@@ -39,6 +39,17 @@ async def test_relayed_page_has_one_of_the_metrics_formats(client, stream, conte
     assert (status, headers["Content-Type"], body) == (200, form.value, PAGE)
 
 
+async def test_relay_keeps_version_and_escaping_both_ways(client, stream):
+    accept = "text/plain;version=1.0.0;escaping=allow-utf-8;q=0.4"
+    content_type = "text/plain; version=1.0.0; charset=utf-8; escaping=allow-utf-8"
+    asking = asyncio.create_task(client.call("GET", PATH, Accept=accept))
+    scrape = (await stream.read()).scrape_application
+    scraped = Scraped(id=scrape.id, gzip=gzip.compress(PAGE), content_type=content_type)
+    await stream.write(Observation(scraped=scraped))
+    _, headers, _ = await asking
+    assert (scrape.accept, headers["Content-Type"]) == (accept, content_type)
+
+
 async def test_slow_application_leaves_room_for_its_sidecars_scrapes(client, stream):
     slow = [asyncio.create_task(client.call("GET", PATH)) for _ in range(SCRAPES_MAX)]
     asked = [await stream.read() for _ in slow]

@@ -3,11 +3,14 @@
 import asyncio
 import gzip
 import random
+import re
 import socket
 import uuid
 from contextlib import asynccontextmanager, closing
 
 import pytest
+from prometheus_client import CollectorRegistry, Gauge
+from prometheus_client.exposition import choose_encoder
 
 from registry.observe.scrapes import scrape_locally
 from sidecar.admin import application_metrics
@@ -21,6 +24,12 @@ from weft.telemetry.exposition import Format
 
 PAGE = b"orders_total 7\n"
 LIMIT = 1000
+TEXT = Format.TEXT.value
+PROMETHEUS_3 = (
+    "application/openmetrics-text;version=1.0.0;escaping={0};q=0.6,"
+    "application/openmetrics-text;version=0.0.1;q=0.5,"
+    "text/plain;version=1.0.0;escaping={0};q=0.4,text/plain;version=0.0.4;q=0.3,*/*;q=0.2"
+)
 
 
 def answer(body, *fields, status=200):
@@ -35,7 +44,7 @@ async def application(response, host="127.0.0.1"):
     async def serve(reader, writer):
         with closing(writer):
             requests.append(await reader.readuntil(b"\r\n\r\n"))
-            writer.write(response or await reader.read())
+            writer.write(response(requests[-1]) if callable(response) else response or await reader.read())
 
     port = free_port()
     async with await asyncio.start_server(serve, host, port):
@@ -43,20 +52,23 @@ async def application(response, host="127.0.0.1"):
 
 
 @pytest.mark.parametrize(
-    ("response", "form"),
+    ("response", "content_type"),
     [
-        (answer(PAGE), Format.TEXT),
-        (answer(PAGE, "Content-Type: application/openmetrics-text;version=0.0.1"), Format.OPENMETRICS),
-        (answer(PAGE, "Content-Type: text/html"), Format.TEXT),
-        (answer(b"f\r\n" + PAGE + b"\r\n0\r\n\r\n", "Transfer-Encoding: chunked"), Format.TEXT),
-        (answer(gzip.compress(PAGE[:5]) + gzip.compress(PAGE[5:]), "Content-Encoding: GZIP"), Format.TEXT),
+        (answer(PAGE), TEXT),
+        (
+            answer(PAGE, "Content-Type: application/openmetrics-text;version=0.0.1"),
+            "application/openmetrics-text; version=0.0.1; charset=utf-8",
+        ),
+        (answer(PAGE, "Content-Type: text/html"), TEXT),
+        (answer(b"f\r\n" + PAGE + b"\r\n0\r\n\r\n", "Transfer-Encoding: chunked"), TEXT),
+        (answer(gzip.compress(PAGE[:5]) + gzip.compress(PAGE[5:]), "Content-Encoding: GZIP"), TEXT),
     ],
     ids=["untyped", "openmetrics", "html", "chunked", "gzip"],
 )
-async def test_page_has_the_metrics_format_that_the_application_chose(response, form):
+async def test_page_has_the_metrics_format_that_the_application_chose(response, content_type):
     async with application(response) as (metrics, _):
         page = await metrics.scrape(Format.OPENMETRICS.value)
-    assert page.form is form
+    assert page.content_type == content_type
     assert gzip.decompress(page.gzip) == PAGE
 
 
@@ -129,13 +141,13 @@ async def test_hung_application_gets_few_scrapes_for_a_limited_time(virtual_cloc
 
 
 @asynccontextmanager
-async def socket_for_agent(pages):
+async def socket_for_agent(pages, accept=Format.OPENMETRICS.value):
     """Yields a function that scrapes the application as an agent does."""
     key = f"dc1/n1/orders-{uuid.uuid4()}"
     ends = asyncio.Event()
     serving = asyncio.create_task(serve_agent_metrics(key, pages, ends))
     try:
-        yield lambda: scrape_locally(key, Source.APPLICATION, Format.OPENMETRICS)
+        yield lambda: scrape_locally(key, Source.APPLICATION, accept)
     finally:
         ends.set()
         await serving
@@ -147,8 +159,36 @@ async def test_agent_gets_the_page_in_the_applications_format():
         socket_for_agent({Source.APPLICATION.value: metrics.page}) as scrape,
     ):
         page = await until(scrape, "the socket listens")
-    assert page.form is Format.TEXT
+    assert page.content_type == TEXT
     assert gzip.decompress(page.gzip) == PAGE
+
+
+@pytest.mark.parametrize(
+    ("accept", "name"),
+    [
+        (PROMETHEUS_3.format("allow-utf-8"), b'{"shop.orders"}'),
+        (PROMETHEUS_3.format("dots"), b"\nshop_dot_orders "),
+        (PROMETHEUS_3.format("underscores"), b"\nshop_orders "),
+        ("text/plain;version=1.0.0;escaping=allow-utf-8;q=0.6,*/*;q=0.5", b'{"shop.orders"}'),
+        ("*/*", b"\nshop_orders "),
+    ],
+)
+async def test_relayed_page_equals_that_of_a_direct_scrape(accept, name):
+    registry = CollectorRegistry()
+    Gauge("shop.orders", "Open orders.", registry=registry)
+
+    def respond(request):
+        encode, content_type = choose_encoder(re.search(r"Accept: (.*)\r", request.decode())[1])
+        return answer(encode(registry), f"Content-Type: {content_type}")
+
+    async with (
+        application(respond) as (metrics, _),
+        socket_for_agent({Source.APPLICATION.value: metrics.page}, accept) as scrape,
+    ):
+        page = await until(scrape, "the socket listens")
+    encode, content_type = choose_encoder(accept)
+    assert (page.content_type, gzip.decompress(page.gzip)) == (content_type, encode(registry))
+    assert name in encode(registry)
 
 
 async def test_agent_learns_why_there_is_no_page():

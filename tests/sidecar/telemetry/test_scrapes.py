@@ -113,7 +113,7 @@ async def hand_over():
     key, running = f"dc1/n1/{uuid.uuid4()}", {}
 
     async def serves(version):
-        page = await scrape_locally(key, Source.SIDECAR, Format.TEXT)
+        page = await scrape_locally(key, Source.SIDECAR, Format.TEXT.value)
         return page and f'version="{version}"' in gzip.decompress(page.gzip).decode()
 
     for version in ("old", "new"):
