@@ -202,8 +202,9 @@ class LocalJwks:
 
 def decode_jwks(text: str, path: str = "JWKS") -> str:
     """Decodes a base64 JWKS, which must have only public keys, and returns its JSON. Raises InvalidEntry."""
+    unpadded = text.rstrip("=")  # a stored entry may have padding after a whole group, which Python refuses
     try:
-        raw = base64.b64decode(text, validate=True)
+        raw = base64.b64decode(text if len(unpadded) % 4 else unpadded, validate=True)
         raw.decode()  # UTF-16 without a BOM passes this check, and must: Weft 0.1.0 may have stored it
         keys = json.loads(raw)["keys"]
     except binascii.Error, ValueError, TypeError, KeyError, RecursionError:

@@ -227,3 +227,8 @@ async def test_responses_match_py_consul_expectations(client):
 def test_jwks_stored_by_first_release_still_decodes(encoding):
     text = '{"keys": [{"kty": "EC"}]}'
     assert decode_jwks(base64.b64encode(text.encode(encoding)).decode()) == text
+
+
+def test_stored_jwks_with_surplus_padding_decodes():
+    text = '{"keys": [{"kty": "EC"}]}  '
+    assert decode_jwks(base64.b64encode(text.encode()).decode() + "==") == text
