@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.keywrap import InvalidUnwrap, aes_key_unwrap
 
 from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_secret, write_private
+from weft.kernel.presence import exists
 
 from .errors import KeyUnusable
 from .sealing import OPERATOR_KEY_BYTES, Keyring, OperatorKey
@@ -43,7 +44,7 @@ def find_keyring(environment: MutableMapping[str, str], file: Path | None = None
     if value:
         return parse(value, VALUE_VARIABLE)
     credential = Path(environment.get(SYSTEMD_VARIABLE, "")) / SYSTEMD_CREDENTIAL
-    if environment.get(SYSTEMD_VARIABLE) and credential.exists():
+    if environment.get(SYSTEMD_VARIABLE) and exists(credential):
         return _read(credential, _GROUP_WRITE_OR_OTHERS)
     return None
 

@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from weft.kernel import pem
 from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_private, write_private
+from weft.kernel.presence import exists
 
 from .errors import KeyUnusable
 
@@ -43,7 +44,7 @@ class FileKey:
 
     def key(self) -> ec.EllipticCurvePrivateKey:
         if self._key is None:
-            self._key = self._load() if self._path.exists() else self._generate()
+            self._key = self._load() if exists(self._path) else self._generate()
         return self._key
 
     def _load(self) -> ec.EllipticCurvePrivateKey:

@@ -11,6 +11,7 @@ import orjson
 
 from weft.kernel.errors import ConfigError, DataDirProblem
 from weft.kernel.files import read_private
+from weft.kernel.presence import exists
 from weft.kernel.saver import saver_of
 from weft.protocol.machines import SIDECAR_SUFFIX
 
@@ -182,7 +183,7 @@ class TokenStore(AgentTokens):
 
 
 def _read(file: Path) -> tuple[dict[str, str], dict[str, str]]:
-    if not file.exists():
+    if not exists(file):
         return {}, {}
     try:
         document = orjson.loads(read_private(file, "token", FILE_BYTES_MAX))

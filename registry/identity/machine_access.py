@@ -4,6 +4,7 @@ import os
 from pathlib import Path
 
 from weft.kernel.files import read_token
+from weft.kernel.presence import exists
 from weft.kernel.saver import saver_of
 from weft.pb.catalog.v1.command_pb2 import Registrant
 from weft.protocol.machines import KEY_FILE, LOCAL_PREFIX, entry_of_secret, keyed_code
@@ -24,7 +25,7 @@ class MachineAccess:
         """Reads the machine's key, or makes it. Raises ConfigError."""
         self.node = node
         self.key_file = data_dir.absolute() / KEY_FILE if data_dir else None
-        self._is_saved = self.key_file is None or self.key_file.exists()
+        self._is_saved = self.key_file is None or exists(self.key_file)
         if self.key_file and self._is_saved:
             self._key = read_token(self.key_file)
             return

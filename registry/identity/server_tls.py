@@ -18,6 +18,7 @@ from ca.server_identity import issue_server, new_server_root
 from weft.kernel.clock import Clock
 from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_private, write_private
+from weft.kernel.presence import exists
 
 from ..replica.writer import Entropy
 from .errors import KeyMismatch
@@ -124,7 +125,7 @@ def server_root(
 
     Raises KeyMismatch if the file is damaged or does not match the key, KeyUnusable, EnvironmentProblem.
     """
-    if path is not None and path.exists():
+    if path is not None and exists(path):
         return _load(path, provider)
     now = datetime.fromtimestamp(clock.wall(), UTC)
     root = new_server_root(datacenter, provider.key(), new_serial(entropy), now)

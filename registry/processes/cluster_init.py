@@ -33,6 +33,7 @@ from weft.kernel.clock import utc_now
 from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, DataDirProblem
 from weft.kernel.files import read_secret, read_token, write_private
+from weft.kernel.presence import exists
 from weft.protocol.peers import server_name
 
 from ..host import machine_name
@@ -88,8 +89,8 @@ class ManagedKeys:
         self.has_old_keys = has_old_keys
         self.servers_file = folder / SERVERS_FILE
         self._joining = folder / JOINING_FILE
-        self.is_joining = self._joining.exists()
-        has_founded = self.generation or (folder / AGENTS_FILE).exists()
+        self.is_joining = exists(self._joining)
+        has_founded = self.generation or exists(folder / AGENTS_FILE)
         self.is_first_start = self.is_joining or (may_found and not has_founded)
         self.share_dir: Path | None = None
         self._is_saved = False
@@ -108,7 +109,7 @@ class ManagedKeys:
             (self.operator, f"{self.shared.operator_key}\n"),
             (self.management, f"{self.shared.management_token}\n"),
         ):
-            if not path.exists():
+            if not exists(path):
                 write_private(path, text.encode())
         self.renew_certificate(now)
 
@@ -120,7 +121,7 @@ class ManagedKeys:
         if not self._is_certificate_fresh(now):
             root = self.shared.root
             root_key = self.shared.root_key
-            if self.certificate.exists() and not root.not_valid_before_utc <= now < root.not_valid_after_utc:
+            if exists(self.certificate) and not root.not_valid_before_utc <= now < root.not_valid_after_utc:
                 return
             key = ec.generate_private_key(ec.SECP256R1())
             serial = new_serial(os.urandom)
@@ -168,13 +169,13 @@ class ManagedKeys:
         """Keeps copies of `ca.pem` and `services.token` in `folder`. Raises EnvironmentProblem."""
         self.share_dir = folder
         for path in (self.root, self.services_file):
-            if path.exists():
+            if exists(path):
                 write_private(folder / path.name, path.read_bytes())
                 if path == self.root:  # it is public, and the containers of other users need it
                     (folder / path.name).chmod(0o644)
 
     def _is_certificate_fresh(self, now: datetime) -> bool:
-        if not (self.certificate.exists() and self.key.exists()):
+        if not (exists(self.certificate) and exists(self.key)):
             return False
         leaf = x509.load_pem_x509_certificate(self.certificate.read_bytes())
         is_fresh = leaf.not_valid_before_utc <= now < leaf.not_valid_after_utc - CERTIFICATE_TTL / 2
@@ -199,9 +200,9 @@ def load_managed_keys(
     now = utc_now()
     ours = folder / SERVERS_FILE
     joining = _read_join_progress(folder)
-    if join_file is not None and (joining or not ours.exists()):
+    if join_file is not None and (joining or not exists(ours)):
         joining = _import_join_file(join_file, folder, joining or _JoinProgress(), datacenter)
-    is_new = not ours.exists()
+    is_new = not exists(ours)
     if is_new and not init:
         return None
     if is_new:
@@ -240,7 +241,7 @@ def _import_join_file(
         raise ConfigError(f"{where}: the cluster uses external certificates; pass this file as --ca-key-file")
     _check_datacenter(datacenter, shared, join_file)
     _write_join_progress(folder, replace(joining, source=""))
-    if (folder / SERVERS_FILE).exists():  # left from an earlier join that failed
+    if exists(folder / SERVERS_FILE):  # left from an earlier join that failed
         for name in ("ca.pem", "cert.pem", "operator.key", "management.token"):
             _remove(folder / name)
     write_private(folder / SERVERS_FILE, shared.to_json())
@@ -257,7 +258,7 @@ def _check_datacenter(datacenter: str, shared: ClusterSecrets, file: Path) -> No
 def _read_join_progress(folder: Path) -> _JoinProgress | None:
     path = folder / JOINING_FILE
     try:
-        return _JoinProgress(**orjson.loads(read_secret(path, "joining"))) if path.exists() else None
+        return _JoinProgress(**orjson.loads(read_secret(path, "joining"))) if exists(path) else None
     except orjson.JSONDecodeError, TypeError:
         return _JoinProgress()
 

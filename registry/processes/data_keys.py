@@ -20,6 +20,7 @@ from ca.provider import FileKey, KeyProvider, MemoryKey
 from ca.sealing import Keyring
 from weft.kernel.clock import Clock
 from weft.kernel.errors import DataDirProblem
+from weft.kernel.presence import exists
 from weft.protocol.peers import server_name
 
 from ..catalog.state import State
@@ -86,16 +87,14 @@ def file_keys(
     if not sealed and active_root(state):
         needed.append(legacy)
     for path in needed:
-        if state.cluster is not None and not path.exists():
+        if state.cluster is not None and not exists(path):
             raise KeyMismatch(f"{path} is missing: restore it from a backup of this data directory")
     try:
         keys.mkdir(mode=0o700, exist_ok=True)
     except OSError as error:
         raise DataDirProblem(f"cannot create {keys} ({error.strerror}): make {data_dir} writable") from error
-    keyring = supplied or (
-        operator_key.read_file(ours) if ours.exists() else operator_key.generate_file(ours)
-    )
-    adopted = legacy if legacy.exists() and state.cluster is not None else None
+    keyring = supplied or (operator_key.read_file(ours) if exists(ours) else operator_key.generate_file(ours))
+    adopted = legacy if exists(legacy) and state.cluster is not None else None
     return Keys(keyring, FileKey(needed[0]), needed[1], adopted)
 
 

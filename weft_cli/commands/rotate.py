@@ -13,6 +13,7 @@ from weft.answers.operator import Secrets
 from weft.kernel.codes import Code
 from weft.kernel.errors import Unavailable, WeftError
 from weft.kernel.files import atomic_write, read_token
+from weft.kernel.presence import exists
 
 from ..client.api import ApiClient, ApiError, api_options
 from ..client.holdings import Holder, fetch_holdings
@@ -79,7 +80,7 @@ def rotate_management_token(api: ApiClient, form: str, out: Path) -> None:
     out = out.resolve()
     pending = out.with_name(f"{out.name}.new")
     instances = _registered_from_elsewhere(api)
-    status = _resume_rotation(api, pending) if pending.exists() else None
+    status = _resume_rotation(api, pending) if exists(pending) else None
     if status is None:
         token = str(uuid.UUID(bytes=os.urandom(16), version=4))
         _write_token(pending, token, like=out)
@@ -150,5 +151,5 @@ def _write_token(path: Path, token: str, like: Path) -> None:
     """Writes `token` to `path`. As root, copies the owner of `like`, so that a server can read the file."""
     with atomic_write(path) as file:
         file.write(f"{token}\n".encode())
-        if os.geteuid() == 0 and like.exists():
+        if os.geteuid() == 0 and exists(like):
             os.fchown(file.fileno(), like.stat().st_uid, like.stat().st_gid)

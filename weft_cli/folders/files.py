@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import stat
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
@@ -94,10 +95,12 @@ def _is_yaml_entry(path: Path) -> bool:
     from registry.config_entries.kinds import KINDS
 
     try:
-        if path.suffix.lower() not in YAML_SUFFIXES or not path.is_file():
+        if path.suffix.lower() not in YAML_SUFFIXES or not stat.S_ISREG(path.stat().st_mode):
             return False
         with path.open("rb") as file:
             text = decode(file.read(FILE_BYTES_MAX), str(path), errors="replace")
+    except FileNotFoundError:  # a dangling link
+        return False
     except OSError, ConfigError:
         return True  # --prune must not delete an entry that it cannot see
     return bool(_MESH_RESOURCE.search(text) or KINDS.keys() & _YAML_KIND.findall(text))
