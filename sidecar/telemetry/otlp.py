@@ -206,4 +206,11 @@ def exporter_for(endpoint: str, heard: Heard) -> SpanExporter:
     overrides = "OTEL_EXPORTER_OTLP_CERTIFICATE", "OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE"
     roots = None if insecure else trust.grpc_roots(*overrides)
     credentials = grpc.ssl_channel_credentials(roots) if roots else None
-    return GrpcExporter(heard, parts.netloc, insecure, credentials, timeout=TIMEOUT_S, channel_options=DIRECT)
+    return GrpcExporter(
+        heard,
+        parts.netloc,
+        insecure=insecure,
+        credentials=credentials,
+        timeout=TIMEOUT_S,
+        channel_options=DIRECT,
+    )

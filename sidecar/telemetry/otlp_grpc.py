@@ -5,8 +5,8 @@ from typing import Any
 
 import grpc
 from google.protobuf.message import DecodeError
-from google.rpc.error_details_pb2 import RetryInfo
-from google.rpc.status_pb2 import Status
+from google.rpc.error_details_pb2 import RetryInfo  # type: ignore[import-untyped]  # it has no py.typed
+from google.rpc.status_pb2 import Status  # type: ignore[import-untyped]  # as above
 from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2_grpc import TraceServiceStub
 
@@ -28,16 +28,20 @@ RETRYABLE_CODES = frozenset(
 class GrpcExporter(OTLPSpanExporter):
     """OpenTelemetry's exporter over gRPC, which passes each answer to `heard`."""
 
-    def __init__(self, heard: Heard, *args: Any, **options: Any) -> None:
+    _channel: Any
+    _client: Any
+
+    def __init__(self, heard: Heard, endpoint: str, **options: Any) -> None:
         self._interceptor = _Interceptor(heard)
-        super().__init__(*args, retryable_error_codes=RETRYABLE_CODES, **options)
+        super().__init__(endpoint, retryable_error_codes=RETRYABLE_CODES, **options)
 
     def _initialize_channel_and_stub(self) -> None:
-        super()._initialize_channel_and_stub()
-        self._client = TraceServiceStub(grpc.intercept_channel(self._channel, self._interceptor))
+        super()._initialize_channel_and_stub()  # type: ignore[no-untyped-call]  # the library has no types here
+        channel = grpc.intercept_channel(self._channel, self._interceptor)
+        self._client = TraceServiceStub(channel)  # type: ignore[no-untyped-call]  # generated without types
 
 
-class _Interceptor(grpc.UnaryUnaryClientInterceptor):
+class _Interceptor(grpc.UnaryUnaryClientInterceptor):  # type: ignore[type-arg]  # generic in stubs only
     def __init__(self, heard: Heard) -> None:
         self._heard = heard
 

@@ -9,7 +9,7 @@ import requests
 from google.protobuf import json_format
 from google.protobuf.message import DecodeError
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceResponse
-from requests.adapters import Retry
+from requests.adapters import Retry  # type: ignore[attr-defined]  # urllib3's, and documented there
 
 from .otlp_answers import Answer, Heard, accepted
 
