@@ -151,11 +151,8 @@ class EtcdLog:
 
     async def _running_old_server(self) -> Server | None:
         await self._leader_lease.refresh_view()
-        await self._wait_applied(await self._follower.catch_up())
-        registered = versions_by_server(self._machine.state)
         for server in self._leader_lease.view.servers:
-            version = server.version or registered.get(server.id, PREVIOUS_VERSION)
-            if version < PREVIOUS_VERSION and server.id != self._me.id:
+            if server.version < PREVIOUS_VERSION and server.id != self._me.id:
                 return server
         return None
 
