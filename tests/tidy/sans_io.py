@@ -72,6 +72,7 @@ SANS_IO = (
     "registry.ui.picture",
     "registry.replica.etcd.layout",
     "registry.replica.etcd.order",
+    "registry.replica.etcd.statuses",
     "registry.replica.lanes",
     "registry.replica.handshake",
     "registry.replica.session",

@@ -9,10 +9,14 @@ Options: `ca`, `cert`, `key` (PEM files; without `ca` the system's roots), `pass
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
 from pathlib import Path
 from urllib.parse import parse_qsl, unquote
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from weft.kernel.addresses import host_of, is_loopback
 from weft.kernel.errors import ConfigError
@@ -22,7 +26,8 @@ DEFAULT_PORT = 2379
 DEFAULT_PREFIX = "weft"
 ENDPOINTS_MAX = 16
 PREFIX_BYTES_MAX = 200
-_OPTIONS = ("ca", "cert", "key", "password-file", "plaintext", "compaction")
+_FILE_OPTIONS = ("ca", "cert", "key", "password-file")
+_OPTIONS = (*_FILE_OPTIONS, "plaintext", "compaction")
 _PREFIX = re.compile(r"[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*")
 _HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,252})|\[[0-9A-Fa-f:.]+\]")
 
@@ -38,12 +43,20 @@ class Tls:
 
 @dataclass(frozen=True, slots=True)
 class EtcdAddress:
+    """`tls` and `password` are what the files held when they were read."""
+
     endpoints: tuple[str, ...]  # host:port
     prefix: str  # without slashes at its ends
     tls: Tls | None = None
     user: str = ""
     password: str = field(default="", repr=False)
     compacts: bool = True
+    files: Mapping[str, str] = field(default_factory=dict)  # paths, by their option
+
+    def reread(self) -> EtcdAddress:
+        """Returns this address with what its files hold now. Raises ConfigError."""
+        tls = _load_tls(self.files) if self.tls else None
+        return replace(self, tls=tls, password=_read_password(self.files))
 
     def __str__(self) -> str:
         return f"{'etcds' if self.tls else 'etcd'}://{','.join(self.endpoints)}/{self.prefix}"
@@ -69,6 +82,7 @@ def parse(url: str) -> EtcdAddress:
         user=_parse_user(user, options),
         password=_read_password(options),
         compacts=_is_option_unset(options, "compaction", "leave"),
+        files={name: options[name] for name in _FILE_OPTIONS if name in options},
     )
     _reject_remote_plaintext(address, options)
     return address
@@ -154,12 +168,23 @@ def _read_password(options: Mapping[str, str]) -> str:
 def _load_tls(options: Mapping[str, str]) -> Tls:
     if ("cert" in options) != ("key" in options):
         raise ConfigError("--consensus: cert=FILE and key=FILE must be given together")
-    key = options.get("key")
-    return Tls(
-        _read_pem(options, "ca"),
-        _read_pem(options, "cert"),
-        read_key(Path(key), "--consensus: key") if key else b"",
-    )
+    roots = _read_pem(options, "ca")
+    if "key" not in options:
+        return Tls(roots)
+    tls = Tls(roots, _read_pem(options, "cert"), read_key(Path(options["key"]), "--consensus: key"))
+    if not _is_pair(tls.certificate, tls.key):
+        raise ConfigError(
+            f"--consensus: cert {options['cert']} does not match key {options['key']}; specify a pair"
+        )
+    return tls
+
+
+def _is_pair(certificate: bytes, key: bytes) -> bool:
+    try:
+        leaf = x509.load_pem_x509_certificate(certificate)
+        return leaf.public_key() == load_pem_private_key(key, password=None).public_key()
+    except ValueError, UnsupportedAlgorithm:
+        return False
 
 
 def _reject_tls_options(options: Mapping[str, str]) -> None:

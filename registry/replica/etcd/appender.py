@@ -21,7 +21,7 @@ from ..limits import PENDING_COMMANDS_MAX
 from ..proposals import Proposals
 from . import limits
 from .client import Etcd, get, has_value, put
-from .errors import EtcdUnreachable
+from .errors import EtcdOverloaded, EtcdUnreachable, RequestTooLarge
 from .layout import Keys, encode_batch, encode_tail, read_batch, read_tail, split_large_command
 from .leader_lease import LeaderLease
 from .order import AppendResult, Batch, evaluate_append
@@ -30,13 +30,14 @@ from .order import AppendResult, Batch, evaluate_append
 class Proposal:
     """A command that waits to be appended. `epoch` is the proposer's leader epoch, or 0 on a non-leader."""
 
-    __slots__ = ("answer", "command", "encoded", "epoch", "sent")
+    __slots__ = ("answer", "command", "encoded", "epoch", "met_overload", "sent")
 
     def __init__(self, command: Command, encoded: bytes, epoch: int) -> None:
         self.command = command
         self.encoded = encoded
         self.epoch = epoch
         self.sent = False
+        self.met_overload = False  # whether that is why its last attempt failed
         self.answer: asyncio.Future[CommandResult] = asyncio.get_running_loop().create_future()
 
     def fail(self, error: WeftError) -> None:
@@ -139,11 +140,26 @@ class Appender:
         except asyncio.CancelledError:
             _fail(proposals, OutcomeUnknown("shutting down; the write may have been committed"))
             raise
+        except RequestTooLarge as error:
+            await self._append_halves(proposals, error)
         except (DiskFull, NotReady, OutcomeUnknown) as error:
             _fail(proposals, error)
         except Exception as error:
             _fail(proposals, OutcomeUnknown(f"server failed ({error}); the write may have been committed"))
             raise
+
+    async def _append_halves(self, proposals: list[Proposal], error: RequestTooLarge) -> None:
+        """Splits a batch that etcd found too large, so that no small write fails with a large one."""
+        if len(proposals) == 1:
+            _fail(proposals, error)
+            return
+        middle = len(proposals) // 2
+        try:
+            await self._append_batch(proposals[:middle])
+        except BaseException:
+            _fail(proposals, NotReady("this server stopped before the write; retry"))
+            raise
+        await self._append_batch(proposals[middle:])
 
     def _new_attempt(self, proposals: list[Proposal]) -> Attempt:
         first = self._log.last_index + 1
@@ -160,8 +176,10 @@ class Appender:
         while True:
             try:
                 verdict = await self._try_append(attempt)
-            except EtcdUnreachable:
+            except EtcdUnreachable as error:
                 unsure = True
+                for proposal in attempt.proposals:
+                    proposal.met_overload = isinstance(error, EtcdOverloaded)
                 if all(proposal.answer.done() for proposal in attempt.proposals):
                     return AppendResult.MISSING
                 await asyncio.sleep(pause)
@@ -169,7 +187,7 @@ class Appender:
                 continue
             except DiskFull as error:
                 verdict = await self._handle_no_space(attempt, error, unsure)
-            except NotReady as error:
+            except (NotReady, RequestTooLarge) as error:
                 if unsure:
                     raise OutcomeUnknown(f"{error}; the write may have been committed") from None
                 raise

@@ -2,21 +2,37 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
+from pathlib import Path
 from typing import Any
 
 import grpc
+import structlog
 
 from weft.kernel import trust
+from weft.kernel.blocking import on_disk_or
+from weft.kernel.errors import ConfigError, WeftError
 from weft.kernel.outgoing.channels import open_channel
 from weft.pb.vendor.etcd.v3 import rpc_pb2 as pb
 from weft.pb.vendor.etcd.v3 import rpc_pb2_grpc as rpc
 
-from ...errors import DiskFull, TryAnotherServer
+from ...errors import TryAnotherServer
 from . import limits
-from .address import EtcdAddress
-from .errors import EtcdDenied, EtcdRolledBack, EtcdUnreachable, HistoryCompacted
-from .order import History, rollback_error
+from .address import EtcdAddress, Tls
+from .errors import (
+    AuthDisabled,
+    EtcdDenied,
+    EtcdRolledBack,
+    EtcdUnreachable,
+    HistoryCompacted,
+    LeaseExpired,
+    RightsMissing,
+    SignInNeeded,
+)
+from .order import History
+from .statuses import error_of
+
+log = structlog.get_logger(__name__)
 
 Metadata = tuple[tuple[str, str], ...]
 
@@ -37,8 +53,10 @@ _OPTIONS = (
 class _Endpoint:
     """One endpoint and its stubs. The stubs are `Any`, because the generated types are synchronous."""
 
-    def __init__(self, name: str, channel: grpc.aio.Channel) -> None:
+    def __init__(self, name: str, tls: Tls | None) -> None:
+        channel = _open_channel(name, tls)
         self.name = name
+        self.calls = 0  # how many are under way
         self.channel = channel
         self.kv: Any = rpc.KVStub(channel)
         self.lease: Any = rpc.LeaseStub(channel)
@@ -53,21 +71,26 @@ type Request[T] = Callable[[_Endpoint, Metadata], Awaitable[T]]
 class Etcd:
     """An etcd client. It uses one endpoint, and moves to the next if that one stops answering.
 
-    Any call may raise EtcdUnreachable (the outcome is unknown), EtcdDenied, DiskFull (etcd's quota is used
-    up, but a transaction may still have committed), HistoryCompacted or EtcdRolledBack.
+    Any call may raise an error of `statuses.py`. After EtcdUnreachable the outcome is unknown, and after
+    DiskFull a transaction may still have committed.
+
+    etcd looks at a certificate only when a connection opens, and at a password only at a sign-in. So the
+    client rereads its files when an endpoint fails, and before it signs in.
     """
 
     def __init__(self, address: EtcdAddress, failed: Callable[[EtcdRolledBack], None]) -> None:
         self._address = address
         self._failed = failed
-        self._endpoints = [_Endpoint(name, _open_channel(address, name)) for name in address.endpoints]
+        self._endpoints = [_Endpoint(name, address.tls) for name in address.endpoints]
         self._current = 0  # the endpoint of calls
         self._watched = 0  # the endpoint of the last watch
-        self._token = ""
+        self._token: str | None = None  # None before a sign-in, and empty while authentication is off
+        self._files_error = ""  # why the files could not be reread
         self._closed = False
         self._loop = asyncio.get_running_loop()
         self.history = History()
         self.last_contact_at = self._loop.time()  # the time of the last answer
+        self.last_error: WeftError | None = None  # of the last failed call, until one succeeds
 
     # Keys and values
 
@@ -112,7 +135,7 @@ class Etcd:
             await self._call(lambda stubs, meta: stubs.kv.Compact(request, **_options(meta)))
         except HistoryCompacted:
             return
-        except EtcdDenied as error:
+        except RightsMissing as error:
             raise EtcdDenied(f"etcd does not let {self._user_label} compact its history") from error
 
     # Leases
@@ -139,7 +162,10 @@ class Etcd:
 
     async def revoke_lease(self, lease: int) -> None:
         request = pb.LeaseRevokeRequest(ID=lease)
-        await self._call(lambda stubs, meta: stubs.lease.LeaseRevoke(request, **_options(meta)), attempts=1)
+        with suppress(LeaseExpired):
+            await self._call(
+                lambda stubs, meta: stubs.lease.LeaseRevoke(request, **_options(meta)), attempts=1
+            )
 
     async def version(self) -> tuple[int, ...]:
         """Returns the major and minor version of the first endpoint that answers."""
@@ -157,8 +183,7 @@ class Etcd:
 
         The endpoint ends the stream if it loses contact with its leader.
         """
-        endpoint = self._watched = self._current
-        meta = (*await self._metadata(), ("hasleader", "true"))
+        self._watched = self._current
         requests = [
             pb.WatchRequest(
                 create_request=pb.WatchCreateRequest(
@@ -167,18 +192,18 @@ class Etcd:
             )
             for key, end in ranges
         ]
-        call = self._endpoints[endpoint].watch.Watch(metadata=meta)
-        try:
-            with self._translate_errors(endpoint):
+        async with self._use_endpoint(self._watched) as (endpoint, metadata):
+            call = endpoint.watch.Watch(metadata=(*metadata, ("hasleader", "true")))
+            try:
                 # Writing fails if the call has already ended. The read below then raises the real error.
                 with suppress(asyncio.InvalidStateError):
                     for request in requests:
                         await call.write(request)
                 async for answer in _watch_responses(call):
-                    yield self._extract_events(answer)
+                    yield self._extract_events(answer, endpoint)
                 raise EtcdUnreachable("etcd closed the watch stream")
-        finally:
-            call.cancel()
+            finally:
+                call.cancel()
 
     def leave_watched_endpoint(self) -> None:
         self._leave(self._watched)
@@ -187,15 +212,12 @@ class Etcd:
         if self._current == endpoint:
             self._current = (endpoint + 1) % len(self._endpoints)
 
-    def _extract_events(self, answer: pb.WatchResponse) -> Sequence[pb.Event]:
+    def _extract_events(self, answer: pb.WatchResponse, endpoint: _Endpoint) -> Sequence[pb.Event]:
         self.last_contact_at = self._loop.time()
         if answer.canceled and answer.compact_revision:
             raise HistoryCompacted(f"etcd's history before {answer.compact_revision} is compacted")
         if answer.canceled:
-            if "permission" in answer.cancel_reason:
-                raise EtcdDenied(self._denied_message(answer.cancel_reason))
-            self._token = ""
-            raise EtcdUnreachable(f"etcd cancelled a watch ({answer.cancel_reason or 'no reason given'})")
+            raise self._error_of("", answer.cancel_reason or "it cancelled a watch", endpoint)
         return answer.events
 
     # Calls
@@ -212,78 +234,116 @@ class Etcd:
         return answer
 
     async def _call[T](self, ask: Request[T], attempts: int = 0) -> T:
-        """Tries `attempts` endpoints, or all if that is 0. Signs in again if the token has expired."""
-        left = attempts or len(self._endpoints)
-        signed_in = False
+        """Tries `attempts` endpoints, or all if that is 0. Signs in again where etcd asks for it."""
+        attempts_left = attempts or len(self._endpoints)
+        sign_ins_left = limits.SIGN_INS_MAX
         while True:
-            endpoint = self._current
             try:
-                return await self._call_endpoint(endpoint, ask)
-            except _AuthExpired as error:
-                if signed_in or not self._address.user:
-                    raise EtcdDenied(self._denied_message(str(error))) from None
-                self._token = ""
-                signed_in = True
+                return await self._call_endpoint(ask)
+            except SignInNeeded:
+                sign_ins_left -= 1
+                if not sign_ins_left:
+                    raise
             except EtcdUnreachable:
-                left -= 1
-                if not left:
+                attempts_left -= 1
+                if not attempts_left:
                     raise
 
-    async def _call_endpoint[T](self, endpoint: int, ask: Request[T]) -> T:
-        with self._translate_errors(endpoint):
-            if self._closed:
-                raise TryAnotherServer("this server is shutting down; try another server or retry later")
-            answer = await ask(self._endpoints[endpoint], await self._metadata())
+    async def _call_endpoint[T](self, ask: Request[T]) -> T:
+        async with self._use_endpoint(self._current) as (endpoint, metadata):
+            answer = await ask(endpoint, metadata)
         self.last_contact_at = self._loop.time()
+        self.last_error = None
         return answer
 
-    async def _metadata(self) -> Metadata:
-        if self._address.user and not self._token:
-            with self._translate_errors(self._current):
-                request = pb.AuthenticateRequest(name=self._address.user, password=self._address.password)
-                stubs = self._endpoints[self._current]
-                self._token = (await stubs.auth.Authenticate(request, **_options(()))).token
-        return (("token", self._token),) if self._token else ()
+    @asynccontextmanager
+    async def _use_endpoint(self, position: int) -> AsyncIterator[tuple[_Endpoint, Metadata]]:
+        """Lends an endpoint and the token for one call. If that fails, prepares for the next one."""
+        if self._closed:
+            raise TryAnotherServer(_SHUTTING_DOWN)
+        endpoint = self._endpoints[position]
+        endpoint.calls += 1
+        token = self._token
+        try:
+            with self._translate_errors(endpoint):
+                if token is None:
+                    token = self._token = await self._sign_in(endpoint)
+                yield endpoint, (("token", token),) if token else ()
+        except SignInNeeded:
+            self._token = None
+            raise
+        except RightsMissing as error:
+            if token or not self._address.user:
+                raise
+            # Authentication was switched on. etcd saw no user, or took the name in the certificate for one.
+            self._token = None
+            raise SignInNeeded(str(error)) from None
+        except EtcdUnreachable:
+            self._leave(position)
+            await self._reread_files()
+            raise
+        finally:
+            endpoint.calls -= 1
+            await self._close_if_replaced(endpoint)
+
+    async def _sign_in(self, endpoint: _Endpoint) -> str:
+        """Returns a token, which is empty without a user, and while etcd's authentication is off."""
+        if not self._address.user:
+            return ""
+        await self._reread_files()
+        request = pb.AuthenticateRequest(name=self._address.user, password=self._address.password)
+        with suppress(AuthDisabled), self._translate_errors(endpoint):
+            response: pb.AuthenticateResponse = await endpoint.auth.Authenticate(request, **_options(()))
+            return response.token
+        return ""
+
+    async def _reread_files(self) -> None:
+        """Takes over a changed password, and opens new channels for changed certificates."""
+        if not self._address.files:
+            return
+        directory = Path(next(iter(self._address.files.values()))).parent
+        try:
+            address = await on_disk_or(None, directory, self._address.reread)
+        except ConfigError as error:
+            if self._files_error != str(error):
+                log.error("failed to reread the files for etcd; keeping their old content", error=str(error))
+            self._files_error = str(error)
+            return
+        self._files_error = ""
+        if address is None or self._closed:
+            return
+        is_renewed = address.tls != self._address.tls
+        self._address = address
+        if is_renewed:
+            log.info("certificates for etcd reloaded")
+            replaced = self._endpoints
+            self._endpoints = [_Endpoint(name, address.tls) for name in address.endpoints]
+            for endpoint in replaced:
+                await self._close_if_replaced(endpoint)
+
+    async def _close_if_replaced(self, endpoint: _Endpoint) -> None:
+        """A replaced channel stays open for its last call, whose task gRPC would otherwise cancel."""
+        if endpoint not in self._endpoints and not endpoint.calls:
+            await endpoint.channel.close(None)
 
     @contextmanager
-    def _translate_errors(self, endpoint: int) -> Iterator[None]:
+    def _translate_errors(self, endpoint: _Endpoint) -> Iterator[None]:
         try:
             yield
         except grpc.aio.UsageError:  # the channel was closed meanwhile
-            raise TryAnotherServer(
-                "this server is shutting down; try another server or retry later"
-            ) from None
+            raise TryAnotherServer(_SHUTTING_DOWN) from None
         except grpc.aio.AioRpcError as error:
-            translated = self._to_error(error, self._endpoints[endpoint].name)
-            if isinstance(translated, EtcdUnreachable):
-                self._leave(endpoint)
-            raise translated from None
+            self.last_error = self._error_of(error.code().name, error.details() or "", endpoint)
+            raise self.last_error from None
 
-    def _to_error(self, error: grpc.aio.AioRpcError, endpoint: str) -> Exception:
-        code = error.code()
-        details = error.details() or ""
-        if code is grpc.StatusCode.RESOURCE_EXHAUSTED and "space exceeded" in details:
-            return DiskFull(
-                "etcd has used up its quota (NOSPACE): compact and defragment it, "
-                "then run `etcdctl alarm disarm`"
-            )
-        if code is grpc.StatusCode.OUT_OF_RANGE:
-            return rollback_error(details) if "future revision" in details else HistoryCompacted(details)
-        if code is grpc.StatusCode.UNAUTHENTICATED or "auth store is old" in details:
-            return _AuthExpired(details)
-        if code in _REFUSALS and not details.endswith(_MEMBER_ERRORS):
-            return EtcdDenied(self._denied_message(details))
-        return EtcdUnreachable(f"etcd does not answer at {endpoint} ({details or code.name}); retry later")
+    def _error_of(self, code: str, text: str, endpoint: _Endpoint) -> WeftError:
+        return error_of(
+            code, text, endpoint=endpoint.name, user=self._user_label, prefix=self._address.prefix
+        )
 
     @property
     def _user_label(self) -> str:
         return f"user {self._address.user!r}" if self._address.user else "this server"
-
-    def _denied_message(self, details: str) -> str:
-        return (
-            f"etcd refuses {self._user_label} ({details}): it needs readwrite on the prefix "
-            f"{self._address.prefix}/ and the right password or certificate"
-        )
 
     async def close(self) -> None:
         self._closed = True
@@ -292,18 +352,7 @@ class Etcd:
 
 
 _EOF: Any = grpc.aio.EOF  # type: ignore[attr-defined]  # the types do not know it
-_REFUSALS = (
-    grpc.StatusCode.PERMISSION_DENIED,
-    grpc.StatusCode.INVALID_ARGUMENT,
-    grpc.StatusCode.FAILED_PRECONDITION,
-    grpc.StatusCode.UNIMPLEMENTED,
-)
-# These refusals concern only one etcd member, so the client tries the next endpoint.
-_MEMBER_ERRORS = ("rpc not supported for learner", "not capable", "not leader")
-
-
-class _AuthExpired(Exception):
-    """The token has expired, or there was none."""
+_SHUTTING_DOWN = "this server is shutting down; try another server or retry later"
 
 
 def _options(metadata: Metadata) -> Any:
@@ -317,8 +366,7 @@ async def _watch_responses(call: Any) -> AsyncIterator[pb.WatchResponse]:
         raise EtcdUnreachable(f"etcd closed the watch stream ({await call.details()})")
 
 
-def _open_channel(address: EtcdAddress, endpoint: str) -> grpc.aio.Channel:
-    tls = address.tls
+def _open_channel(endpoint: str, tls: Tls | None) -> grpc.aio.Channel:
     if tls is None:
         return open_channel(endpoint, None, options=_OPTIONS)
     credentials = grpc.ssl_channel_credentials(

@@ -36,7 +36,7 @@ from .address import EtcdAddress, parse
 from .appender import Appender, Proposal
 from .client import Etcd, created_at, get, put
 from .data_dir import EtcdDataDir, ephemeral_data_dir, open_data_dir
-from .errors import EtcdDenied, EtcdUnreachable
+from .errors import EtcdCorrupt, EtcdDenied, EtcdOverloaded, EtcdUnreachable, LeaseExpired, RequestTooLarge
 from .follower import EtcdFollower
 from .layout import FORMAT_VERSION, Keys, encode_tail, read_format
 from .leader_lease import LeaderLease
@@ -116,7 +116,7 @@ class EtcdLog:
             try:
                 await self._join()
                 break
-            except EtcdUnreachable:  # etcd may still be starting, for example after a power cut
+            except EtcdUnreachable, LeaseExpired:  # etcd may still be starting, for example after a power cut
                 if self._loop.time() >= deadline:
                     raise
                 await asyncio.sleep(limits.RETRY_MIN_S)
@@ -228,7 +228,8 @@ class EtcdLog:
 
     def _timeout_error(self, proposal: Proposal) -> WeftError:
         if proposal.sent:
-            return OutcomeUnknown("etcd timed out; the write may have been committed: retry it")
+            cause = "etcd is overloaded" if proposal.met_overload else "etcd timed out"
+            return OutcomeUnknown(f"{cause}; the write may have been committed: retry it")
         return NotReady("etcd does not answer; nothing was written: retry later")
 
     async def read_index(self, *, consistent: bool = False) -> int:
@@ -314,9 +315,13 @@ class EtcdLog:
         return self._loop.time() - self._etcd.last_contact_at
 
     def _check_reachable(self) -> None:
-        """Fails fast with EtcdUnreachable once etcd has been silent for the outage timeout."""
-        if self._silence_s() > self._outage_timeout_s:
-            raise EtcdUnreachable(f"etcd has not answered for {self._silence_s():.0f} s ({self._where})")
+        """Fails fast once etcd has served nothing for the outage timeout, with its reason if it gave one."""
+        if self._silence_s() <= self._outage_timeout_s:
+            return
+        refusal = self._etcd.last_error
+        if isinstance(refusal, EtcdDenied | EtcdCorrupt | EtcdOverloaded):
+            raise type(refusal)(str(refusal))
+        raise EtcdUnreachable(f"etcd has not answered for {self._silence_s():.0f} s ({self._where})")
 
     def _check_open(self) -> None:
         if self._closing or self._failure.done():
@@ -355,7 +360,7 @@ class EtcdLog:
             state = self._machine.state
             resume = self._follower.resume_index(state.index)
             await self._snapshots.write(state, resume, epoch, self._where.compacts)
-        except (NotReady, DiskFull) as error:  # not fatal, because the log still has every command
+        except (NotReady, DiskFull, RequestTooLarge) as error:  # not fatal: the log has every command
             log.error("snapshot failed; the log keeps growing", error=str(error))
         finally:
             self._snapshotting = False

@@ -6,6 +6,9 @@ REQUEST_BYTES_MAX = 1024 * 1024
 CHUNK_BYTES = 512 * 1024
 """The size of a snapshot chunk. etcd stores one in a few milliseconds, so other writes fit in between."""
 
+CHUNK_BYTES_MIN = 16 * 1024
+"""Chunks shrink down to this size for an etcd that refuses larger requests."""
+
 BATCH_COMMANDS_MAX = 256
 """The most commands in one append. A server has only one append in flight."""
 
@@ -46,6 +49,10 @@ for longer, requests fail at once. A server that has read nothing for this long 
 RETRY_MIN_S = 0.05
 RETRY_MAX_S = 1.0
 """The pause between retries doubles from the minimum to the maximum while etcd does not answer."""
+
+SIGN_INS_MAX = 5
+"""How often one request signs in. Each change to etcd's users or roles outdates a token, and a script makes
+several in a row."""
 
 KEEPALIVE_MS = 6_000
 """The ping interval of an idle watch. The client gives up on a frozen etcd member after this interval plus

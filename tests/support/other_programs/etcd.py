@@ -103,7 +103,7 @@ class EtcdCluster:
         await asyncio.to_thread(self.restart, member)
         await asyncio.to_thread(self.ctl, "--command-timeout=15s", "endpoint", "health", member=member)
 
-    def ctl(self, *arguments: str, member: EtcdMember | None = None) -> str:
+    def ctl(self, *arguments: str, member: EtcdMember | None = None, stdin: str = "") -> str:
         """What etcdctl answers, of the first member unless another is named."""
         ran = subprocess.run(
             [
@@ -113,6 +113,7 @@ class EtcdCluster:
                 *arguments,
             ],
             env={"ETCDCTL_API": "3"},
+            input=stdin,
             capture_output=True,
             text=True,
             timeout=20,

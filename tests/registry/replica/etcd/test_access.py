@@ -130,7 +130,7 @@ async def test_version_check_is_skipped_when_etcd_denies_it(
 
 
 async def test_a_wrong_password_is_refused(guarded: Guarded) -> None:
-    with pytest.raises(EtcdDenied, match="refuses user 'weft'") as refused:
+    with pytest.raises(EtcdDenied, match=r"refuses user 'weft'.*check the name and password-file") as refused:
         await _open(guarded.url(password="guess"))
     assert "guess" not in str(refused.value)
 

@@ -6,11 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.replica.etcd.address import parse
+from registry.replica.etcd.address import Tls, parse
+from tests.support.control_plane.cluster import peer_tls
 from weft.kernel.errors import ConfigError
-
-PEM = "-----BEGIN CERTIFICATE-----\nMA==\n-----END CERTIFICATE-----\n"
-KEY = PEM.replace("CERTIFICATE", "PRIVATE KEY")
 
 
 def test_url_is_parsed_into_endpoints_and_key_prefix() -> None:
@@ -23,17 +21,23 @@ def test_url_is_parsed_into_endpoints_and_key_prefix() -> None:
 
 
 def test_tls_material_and_password_are_read_from_files(tmp_path: Path) -> None:
-    for name, text in {"ca": PEM, "cert": PEM, "key": KEY, "pw": "hunter2\n"}.items():
-        (tmp_path / name).write_text(text)
+    made = peer_tls()()
+    files = {"ca": made.roots_pem, "cert": made.chain_pem, "key": made.key_pem, "pw": b"hunter2\n"}
+    for name, content in files.items():
+        (tmp_path / name).write_bytes(content)
         (tmp_path / name).chmod(0o600)
     address = parse(
         f"etcds://root@etcd.internal:2379/x?ca={tmp_path}/ca&cert={tmp_path}/cert&key={tmp_path}/key"
         f"&password-file={tmp_path}/pw"
     )
-    assert address.tls and address.tls.roots == PEM.encode() and address.tls.key == KEY.encode()
+    assert address.tls == Tls(made.roots_pem, made.chain_pem, made.key_pem)
     assert (address.user, address.password) == ("root", "hunter2")
     assert "hunter2" not in repr(address) and "PRIVATE KEY" not in repr(address)
     assert str(address) == "etcds://etcd.internal:2379/x"
+
+    (tmp_path / "cert").write_bytes(peer_tls()().chain_pem)
+    with pytest.raises(ConfigError, match="does not match key"):
+        address.reread()
 
 
 @pytest.mark.parametrize(
