@@ -2,6 +2,8 @@
 
 The leader first writes all chunks, then the key that names them, and only then deletes older data. Every
 write is a transaction that compares the leader key.
+
+The leader may change at any step, so it takes what is left to trim and to compact from etcd, not from memory.
 """
 
 import asyncio
@@ -21,7 +23,7 @@ from .. import limits as replica_limits
 from ..slicing import run_in_slices
 from . import limits
 from .client import Etcd, delete, put
-from .errors import EtcdDenied
+from .errors import EtcdDenied, RequestTooLarge
 from .layout import Keys, pack, prefix_end, read_snapshot, unpack
 from .leader_lease import LeaderLease
 
@@ -48,7 +50,7 @@ class Snapshots:
         self._leader_lease = leader_lease
         self._after_bytes = after_bytes
         self._log_bytes = 0
-        self._compactable = 0  # etcd's revision at the last log trim; the next compaction stops there
+        self._chunk_bytes = limits.CHUNK_BYTES
         self._may_compact = True
 
     def add_log_bytes(self, log_bytes: int) -> bool:
@@ -80,7 +82,8 @@ class Snapshots:
         return chunks
 
     async def write(self, state: State, resume: int, epoch: int, compacts: bool) -> None:
-        """Writes a snapshot of `state`, and deletes the commands that the previous snapshot covers.
+        """Writes a snapshot of `state`, and deletes the commands that the previous snapshot covers. If
+        `compacts`, first drops etcd's history up to the previous snapshot.
 
         A server that loads the new snapshot reads the log from index `resume`. Raises NotReady if deposed.
         """
@@ -89,18 +92,37 @@ class Snapshots:
         old = read_snapshot(before.kvs[0].value) if before.kvs else Snapshot()
         if old.index >= state.index:
             return
-        await self._delete_stale_chunks(old.index, epoch)
-        meta = Snapshot(index=state.index, resume=resume, log_from=old.resume)
-        async for chunk in _pack_chunks(encode(state)):
+        if compacts and before.kvs:
+            await self._drop_history(before.kvs[0].mod_revision)
+        meta = await self._write_chunks_that_fit(state, old.index, epoch)
+        meta.resume = resume
+        meta.log_from = old.resume
+        publish = put(self._keys.snapshot, meta.SerializeToString())
+        await self._fenced_txn(epoch, publish)
+        log.info("snapshot written", index=state.index, chunks=meta.chunks)
+        await self._delete_stale_chunks(state.index, epoch)
+        await self._trim_log(meta.log_from, epoch)
+        # The next snapshot compacts up to this key's revision, which frees all that was deleted before.
+        await self._fenced_txn(epoch, publish)
+
+    async def _write_chunks_that_fit(self, state: State, old_index: int, epoch: int) -> Snapshot:
+        while True:
+            await self._delete_stale_chunks(old_index, epoch)
+            try:
+                return await self._write_chunks(state, epoch)
+            except RequestTooLarge:
+                if self._chunk_bytes <= limits.CHUNK_BYTES_MIN:
+                    raise
+                self._chunk_bytes //= 2
+
+    async def _write_chunks(self, state: State, epoch: int) -> Snapshot:
+        meta = Snapshot(index=state.index)
+        async for chunk in _pack_chunks(encode(state), self._chunk_bytes):
             await self._fenced_txn(epoch, put(self._keys.chunk(state.index, meta.chunks), chunk))
             meta.chunks = meta.chunks + 1
             meta.size = meta.size + len(chunk)
             meta.crc = zlib.crc32(chunk, meta.crc)
-        await self._fenced_txn(epoch, put(self._keys.snapshot, meta.SerializeToString()))
-        log.info("snapshot written", index=state.index, chunks=meta.chunks)
-        await self._delete_stale_chunks(state.index, epoch)
-        await self._trim_log(old.log_from, meta.log_from, epoch)
-        await self._compact(compacts)
+        return meta
 
     async def _delete_stale_chunks(self, index: int, epoch: int) -> None:
         """Removes the chunks of all other snapshots: older ones, and ones that nobody finished."""
@@ -111,22 +133,19 @@ class Snapshots:
             delete(prefix_end(ours), prefix_end(self._keys.chunks)),
         )
 
-    async def _trim_log(self, first: int, end: int, epoch: int) -> None:
-        """Removes commands below `end`. Servers that are further behind read the snapshot."""
+    async def _trim_log(self, end: int, epoch: int) -> None:
+        """Removes all commands below `end`. Servers that are further behind read the snapshot."""
         keys = self._keys
-        for start in range(first, end, limits.TRIM_STEP_COMMANDS):
+        oldest = await self._etcd.range(keys.logs, keys.log(end), limit=1)
+        if not oldest.kvs:
+            return
+        for start in range(keys.first_index(oldest.kvs[0].key), end, limits.TRIM_STEP_COMMANDS):
             stop = min(end, start + limits.TRIM_STEP_COMMANDS)
             await self._fenced_txn(
                 epoch,
                 delete(keys.log(start), keys.log(stop)),
-                delete(keys.parts_prefix(start), keys.parts_prefix(stop)),
+                delete(keys.parts, keys.parts_prefix(stop)),
             )
-
-    async def _compact(self, compacts: bool) -> None:
-        """Compacts etcd's history up to the previous trim, which frees the space of the trimmed keys."""
-        if compacts and self._compactable:
-            await self._drop_history(self._compactable)
-        self._compactable = self._etcd.history.revision
 
     async def try_compacting(self) -> None:
         """Tests whether etcd allows compaction, and warns if not. Runs at the start, because the first real
@@ -149,16 +168,16 @@ class Snapshots:
             raise NotReady("this server lost its leadership while it wrote a snapshot")
 
 
-async def _pack_chunks(records: Iterable[bytes]) -> AsyncIterator[bytes]:
+async def _pack_chunks(records: Iterable[bytes], chunk_bytes: int) -> AsyncIterator[bytes]:
     """Packs the records into chunks that each fit one request. A record may span chunks."""
     waiting = bytearray()
     clock = asyncio.get_running_loop().time
     for part in batch_by_time(records, clock, replica_limits.SNAPSHOT_SLICE_S):
         waiting += pack(part)
         await asyncio.sleep(0)
-        while len(waiting) >= limits.CHUNK_BYTES:
-            yield bytes(waiting[: limits.CHUNK_BYTES])
-            del waiting[: limits.CHUNK_BYTES]
+        while len(waiting) >= chunk_bytes:
+            yield bytes(waiting[:chunk_bytes])
+            del waiting[:chunk_bytes]
     if waiting:
         yield bytes(waiting)
 
