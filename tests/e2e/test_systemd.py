@@ -18,7 +18,6 @@ from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.peer("systemd-nspawn"), pytest.mark.peer("debootstrap")]
-DYNAMIC_USERS = range(61184, 65520)  # systemd.exec(5), DynamicUser=
 WEB = "weft-sidecar@web-1"
 SERVER_TOML = "bootstrap_expect = 1\n"
 AGENT_TOML = 'servers = ["127.0.0.1:8501"]\nhttp_port = 9500\ndns_port = 9600\nnode_name = "vm1"\n'
@@ -96,12 +95,11 @@ def is_ready(machine: Booted) -> bool:
     return machine.run("sh", "-c", f'python3 -c "{fetch}" 2>/dev/null && echo ready', check=False) == "ready"
 
 
-def test_server_unit_serves_api_as_dynamic_user_once_active(cluster: Booted) -> None:
+def test_server_unit_serves_api_as_its_own_user_once_active(cluster: Booted) -> None:
     assert cluster.shows("weft-server", "ActiveState") == "active"
     assert "web" not in weft(cluster, "catalog", "services")
     pid = cluster.shows("weft-server", "MainPID")
-    uid = int(cluster.run("stat", "-c", "%u", f"/proc/{pid}"))
-    assert uid in DYNAMIC_USERS
+    assert cluster.run("stat", "-c", "%U", f"/proc/{pid}") == "weft-server"
     assert cluster.run("stat", "-c", "%a", "/var/lib/private/weft-server") == "700"
 
 
