@@ -89,7 +89,7 @@ def machine(weft_tree: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterat
         there.write("/etc/hosts", f"{' '.join(NAMES)} localhost\n")
         there.write("/root/fetch.py", FETCH)
         renew_tls(there, "etcd", "weft-server")
-        sh(there, f"systemd-run --unit etcd {ETCD}")
+        sh(there, f"systemd-run --unit store {ETCD}")
         until_it_works(there, f"{ETCDCTL} user add root:root-secret")
         (grant,) = re.findall(r"^    etcdctl (role grant-permission .*)", ETCD_PAGE, re.M)
         for typed in (
@@ -115,7 +115,7 @@ def test_server_follows_etcds_renewed_password_and_certificates_without_a_restar
     sh(machine, f"echo second | {ETCDCTL} --user root:root-secret user passwd weft --interactive=false")
     install_etcd_password(machine, "second")
     renew_tls(machine, "etcd", "weft-server")
-    sh(machine, "systemctl restart etcd")
+    sh(machine, "systemctl restart store")
     until_it_works(machine, "weft kv put second 2")
     assert machine.shows("weft-server", "MainPID") == pid
 
