@@ -26,7 +26,7 @@ from weft.pb.catalog.v1 import acl_pb2 as weft_dot_catalog_dot_v1_dot_acl__pb2
 from weft.pb.catalog.v1 import state_pb2 as weft_dot_catalog_dot_v1_dot_state__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fweft/catalog/v1/enrolment.proto\x12\x0fweft.catalog.v1\x1a\x19weft/catalog/v1/acl.proto\x1a\x1bweft/catalog/v1/state.proto\"\xff\x01\n\tJoinToken\x12\n\n\x02id\x18\x01 \x01(\t\x12\x13\n\x0bsecret_code\x18\x02 \x01(\x0c\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x0e\n\x06prefix\x18\x04 \x01(\x08\x12\x13\n\x0b\x64\x65scription\x18\x05 \x01(\t\x12\x12\n\nexpires_ms\x18\x06 \x01(\x03\x12\x12\n\ncreated_ms\x18\x07 \x01(\x03\x12\x13\n\x0bredeemed_by\x18\x08 \x01(\t\x12\x12\n\nkey_digest\x18\t \x01(\x0c\x12\x10\n\x08reusable\x18\n \x01(\x08\x12\x10\n\x08services\x18\x0b \x03(\t\x12)\n\x07indexes\x18\x0f \x01(\x0b\x32\x18.weft.catalog.v1.Indexes\"<\n\x0f\x43reateJoinToken\x12)\n\x05token\x18\x01 \x01(\x0b\x32\x1a.weft.catalog.v1.JoinToken\"\x1d\n\x0f\x44\x65leteJoinToken\x12\n\n\x02id\x18\x01 \x01(\t\"\xf1\x01\n\x0fRedeemJoinToken\x12\n\n\x02id\x18\x01 \x01(\t\x12\x13\n\x0bsecret_code\x18\x02 \x01(\x0c\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x12\n\nkey_digest\x18\x04 \x01(\x0c\x12(\n\x04leaf\x18\x05 \x01(\x0b\x32\x1a.weft.catalog.v1.AgentLeaf\x12,\n\tacl_token\x18\x06 \x01(\x0b\x32\x19.weft.catalog.v1.AclToken\x12-\n\treturning\x18\x07 \x01(\x0b\x32\x1a.weft.catalog.v1.Returning\x12\x14\n\x0cis_ephemeral\x18\x08 \x01(\x08\"7\n\tReturning\x12\x14\n\x0cmember_index\x18\x01 \x01(\x04\x12\x14\n\x0cis_certified\x18\x02 \x01(\x08\"h\n\tSeatAgent\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x16\n\x0e\x65xpected_index\x18\x02 \x01(\x04\x12\x0c\n\x04seat\x18\x03 \x01(\t\x12\x15\n\ris_challenged\x18\x04 \x01(\x08\x12\x10\n\x08\x64\x65\x66\x65nces\x18\x05 \x01(\x04\"F\n\tAgentLeaf\x12\x0e\n\x06serial\x18\x01 \x01(\x0c\x12\x14\n\x0cnot_after_ms\x18\x02 \x01(\x03\x12\x13\n\x0broots_epoch\x18\x03 \x01(\x04\"_\n\x0fRecordAgentLeaf\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x14\n\x0cproof_serial\x18\x02 \x01(\x0c\x12(\n\x04leaf\x18\x03 \x01(\x0b\x32\x1a.weft.catalog.v1.AgentLeaf\"=\n\x0cReportAgents\x12-\n\x07reports\x18\x01 \x03(\x0b\x32\x1c.weft.catalog.v1.AgentReport\"\x91\x02\n\x0b\x41gentReport\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x35\n\x07verdict\x18\x02 \x01(\x0e\x32$.weft.catalog.v1.AgentReport.Verdict\x12\"\n\x03row\x18\x03 \x01(\x0b\x32\x15.weft.catalog.v1.Node\x12\x16\n\x0e\x65xpected_index\x18\x04 \x01(\x04\x12\x14\n\x0cis_ephemeral\x18\x05 \x01(\x08\x12\x1c\n\x14suspends_credentials\x18\x06 \x01(\x08\"M\n\x07Verdict\x12\x17\n\x13VERDICT_UNSPECIFIED\x10\x00\x12\t\n\x05\x41LIVE\x10\x01\x12\n\n\x06SILENT\x10\x02\x12\x08\n\x04GONE\x10\x03\x12\x08\n\x04\x44\x45\x41\x44\x10\x04\"\x1b\n\x0bRemoveAgent\x12\x0c\n\x04node\x18\x01 \x01(\t\"O\n\rChangeMachine\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x0b\n\x03\x61\x64\x64\x18\x02 \x03(\t\x12\x0e\n\x06remove\x18\x03 \x03(\t\x12\x13\n\x0b\x61\x63\x63\x65ssor_id\x18\x04 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fweft/catalog/v1/enrolment.proto\x12\x0fweft.catalog.v1\x1a\x19weft/catalog/v1/acl.proto\x1a\x1bweft/catalog/v1/state.proto\"\xff\x01\n\tJoinToken\x12\n\n\x02id\x18\x01 \x01(\t\x12\x13\n\x0bsecret_code\x18\x02 \x01(\x0c\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x0e\n\x06prefix\x18\x04 \x01(\x08\x12\x13\n\x0b\x64\x65scription\x18\x05 \x01(\t\x12\x12\n\nexpires_ms\x18\x06 \x01(\x03\x12\x12\n\ncreated_ms\x18\x07 \x01(\x03\x12\x13\n\x0bredeemed_by\x18\x08 \x01(\t\x12\x12\n\nkey_digest\x18\t \x01(\x0c\x12\x10\n\x08reusable\x18\n \x01(\x08\x12\x10\n\x08services\x18\x0b \x03(\t\x12)\n\x07indexes\x18\x0f \x01(\x0b\x32\x18.weft.catalog.v1.Indexes\"<\n\x0f\x43reateJoinToken\x12)\n\x05token\x18\x01 \x01(\x0b\x32\x1a.weft.catalog.v1.JoinToken\"\x1d\n\x0f\x44\x65leteJoinToken\x12\n\n\x02id\x18\x01 \x01(\t\"\x83\x02\n\x0fRedeemJoinToken\x12\n\n\x02id\x18\x01 \x01(\t\x12\x13\n\x0bsecret_code\x18\x02 \x01(\x0c\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x12\n\nkey_digest\x18\x04 \x01(\x0c\x12(\n\x04leaf\x18\x05 \x01(\x0b\x32\x1a.weft.catalog.v1.AgentLeaf\x12,\n\tacl_token\x18\x06 \x01(\x0b\x32\x19.weft.catalog.v1.AclToken\x12-\n\treturning\x18\x07 \x01(\x0b\x32\x1a.weft.catalog.v1.Returning\x12\x14\n\x0cis_ephemeral\x18\x08 \x01(\x08\x12\x10\n\x08spelling\x18\t \x01(\t\"7\n\tReturning\x12\x14\n\x0cmember_index\x18\x01 \x01(\x04\x12\x14\n\x0cis_certified\x18\x02 \x01(\x08\"h\n\tSeatAgent\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x16\n\x0e\x65xpected_index\x18\x02 \x01(\x04\x12\x0c\n\x04seat\x18\x03 \x01(\t\x12\x15\n\ris_challenged\x18\x04 \x01(\x08\x12\x10\n\x08\x64\x65\x66\x65nces\x18\x05 \x01(\x04\"F\n\tAgentLeaf\x12\x0e\n\x06serial\x18\x01 \x01(\x0c\x12\x14\n\x0cnot_after_ms\x18\x02 \x01(\x03\x12\x13\n\x0broots_epoch\x18\x03 \x01(\x04\"_\n\x0fRecordAgentLeaf\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x14\n\x0cproof_serial\x18\x02 \x01(\x0c\x12(\n\x04leaf\x18\x03 \x01(\x0b\x32\x1a.weft.catalog.v1.AgentLeaf\"=\n\x0cReportAgents\x12-\n\x07reports\x18\x01 \x03(\x0b\x32\x1c.weft.catalog.v1.AgentReport\"\x91\x02\n\x0b\x41gentReport\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x35\n\x07verdict\x18\x02 \x01(\x0e\x32$.weft.catalog.v1.AgentReport.Verdict\x12\"\n\x03row\x18\x03 \x01(\x0b\x32\x15.weft.catalog.v1.Node\x12\x16\n\x0e\x65xpected_index\x18\x04 \x01(\x04\x12\x14\n\x0cis_ephemeral\x18\x05 \x01(\x08\x12\x1c\n\x14suspends_credentials\x18\x06 \x01(\x08\"M\n\x07Verdict\x12\x17\n\x13VERDICT_UNSPECIFIED\x10\x00\x12\t\n\x05\x41LIVE\x10\x01\x12\n\n\x06SILENT\x10\x02\x12\x08\n\x04GONE\x10\x03\x12\x08\n\x04\x44\x45\x41\x44\x10\x04\"\x1b\n\x0bRemoveAgent\x12\x0c\n\x04node\x18\x01 \x01(\t\"O\n\rChangeMachine\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x0b\n\x03\x61\x64\x64\x18\x02 \x03(\t\x12\x0e\n\x06remove\x18\x03 \x03(\t\x12\x13\n\x0b\x61\x63\x63\x65ssor_id\x18\x04 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -40,23 +40,23 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_DELETEJOINTOKEN']._serialized_start=428
   _globals['_DELETEJOINTOKEN']._serialized_end=457
   _globals['_REDEEMJOINTOKEN']._serialized_start=460
-  _globals['_REDEEMJOINTOKEN']._serialized_end=701
-  _globals['_RETURNING']._serialized_start=703
-  _globals['_RETURNING']._serialized_end=758
-  _globals['_SEATAGENT']._serialized_start=760
-  _globals['_SEATAGENT']._serialized_end=864
-  _globals['_AGENTLEAF']._serialized_start=866
-  _globals['_AGENTLEAF']._serialized_end=936
-  _globals['_RECORDAGENTLEAF']._serialized_start=938
-  _globals['_RECORDAGENTLEAF']._serialized_end=1033
-  _globals['_REPORTAGENTS']._serialized_start=1035
-  _globals['_REPORTAGENTS']._serialized_end=1096
-  _globals['_AGENTREPORT']._serialized_start=1099
-  _globals['_AGENTREPORT']._serialized_end=1372
-  _globals['_AGENTREPORT_VERDICT']._serialized_start=1295
-  _globals['_AGENTREPORT_VERDICT']._serialized_end=1372
-  _globals['_REMOVEAGENT']._serialized_start=1374
-  _globals['_REMOVEAGENT']._serialized_end=1401
-  _globals['_CHANGEMACHINE']._serialized_start=1403
-  _globals['_CHANGEMACHINE']._serialized_end=1482
+  _globals['_REDEEMJOINTOKEN']._serialized_end=719
+  _globals['_RETURNING']._serialized_start=721
+  _globals['_RETURNING']._serialized_end=776
+  _globals['_SEATAGENT']._serialized_start=778
+  _globals['_SEATAGENT']._serialized_end=882
+  _globals['_AGENTLEAF']._serialized_start=884
+  _globals['_AGENTLEAF']._serialized_end=954
+  _globals['_RECORDAGENTLEAF']._serialized_start=956
+  _globals['_RECORDAGENTLEAF']._serialized_end=1051
+  _globals['_REPORTAGENTS']._serialized_start=1053
+  _globals['_REPORTAGENTS']._serialized_end=1114
+  _globals['_AGENTREPORT']._serialized_start=1117
+  _globals['_AGENTREPORT']._serialized_end=1390
+  _globals['_AGENTREPORT_VERDICT']._serialized_start=1313
+  _globals['_AGENTREPORT_VERDICT']._serialized_end=1390
+  _globals['_REMOVEAGENT']._serialized_start=1392
+  _globals['_REMOVEAGENT']._serialized_end=1419
+  _globals['_CHANGEMACHINE']._serialized_start=1421
+  _globals['_CHANGEMACHINE']._serialized_end=1500
 # @@protoc_insertion_point(module_scope)

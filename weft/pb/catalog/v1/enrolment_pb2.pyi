@@ -140,11 +140,14 @@ class RedeemJoinToken(_message.Message):
     ACL_TOKEN_FIELD_NUMBER: _builtins.int
     RETURNING_FIELD_NUMBER: _builtins.int
     IS_EPHEMERAL_FIELD_NUMBER: _builtins.int
+    SPELLING_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     secret_code: _builtins.bytes
     node: _builtins.str
     key_digest: _builtins.bytes
     is_ephemeral: _builtins.bool
+    spelling: _builtins.str
+    """the name that the agent has converted to `node`; empty if it has not said"""
     @_builtins.property
     def leaf(self) -> Global___AgentLeaf: ...
     @_builtins.property
@@ -164,10 +167,11 @@ class RedeemJoinToken(_message.Message):
         acl_token: _acl_pb2.AclToken | None = ...,
         returning: Global___Returning | None = ...,
         is_ephemeral: _builtins.bool = ...,
+        spelling: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["acl_token", b"acl_token", "leaf", b"leaf", "returning", b"returning"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl_token", b"acl_token", "id", b"id", "is_ephemeral", b"is_ephemeral", "key_digest", b"key_digest", "leaf", b"leaf", "node", b"node", "returning", b"returning", "secret_code", b"secret_code"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl_token", b"acl_token", "id", b"id", "is_ephemeral", b"is_ephemeral", "key_digest", b"key_digest", "leaf", b"leaf", "node", b"node", "returning", b"returning", "secret_code", b"secret_code", "spelling", b"spelling"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
