@@ -3,16 +3,20 @@
 import socket
 from pathlib import Path
 
+from weft.protocol.node_names import to_node_name
+
 LOOPBACK = "127.0.0.1"
 MACHINE_ID = Path("/etc/machine-id")
 
 
 def machine_name() -> str:
-    """Returns the host name. A hyphen replaces each character that a node name may not contain."""
-    name = "".join(
-        char if char.isascii() and (char.isalnum() or char in "-_") else "-" for char in socket.gethostname()
-    )
-    return name.strip("-")[:64] or "node"
+    """Returns the host name, converted to a node's name."""
+    return to_node_name(socket.gethostname())
+
+
+def spelling_of(node: str) -> str:
+    """Returns the host name if that converts to `node`, and otherwise `node`."""
+    return socket.gethostname() if machine_name() == node else node
 
 
 def machine_id() -> str:

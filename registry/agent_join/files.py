@@ -20,6 +20,7 @@ from weft.kernel.errors import ConfigError, WeftError
 from weft.kernel.files import read_private, write_private
 from weft.kernel.saver import saver_of
 from weft.pb.agent.v1 import agent_pb2 as pb
+from weft.protocol.node_names import to_node_name
 
 from .errors import MembershipDamaged
 
@@ -51,6 +52,10 @@ class Membership:
     def chain_der(self) -> list[bytes]:
         chain = x509.load_pem_x509_certificates(self.chain_pem.encode())
         return [certificate.public_bytes(serialization.Encoding.DER) for certificate in chain]
+
+    def has_name(self, name: str) -> bool:
+        """Whether an agent with this `--node-name` is this node. "" matches any node."""
+        return not name or self.node in (name, to_node_name(name))
 
     @classmethod
     def from_response(
@@ -104,7 +109,7 @@ class MembershipFiles:
             raise MembershipDamaged(
                 f"{self._path}: is damaged; remove it, and join with a new token"
             ).with_code(Code.MEMBERSHIP_DAMAGED) from None
-        if node not in ("", stored.node):
+        if not stored.has_name(node):
             raise MembershipDamaged(
                 f"{self._path}: is of node {stored.node}, not of {node}; use that name, or another directory"
             ).with_code(Code.WRONG_NODE_NAME)

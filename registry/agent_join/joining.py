@@ -8,7 +8,7 @@ import asyncio
 import re
 import ssl
 from collections.abc import Callable, Sequence
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 import aiohttp
 import structlog
@@ -25,6 +25,7 @@ from weft.kernel import dialling, trust
 from weft.kernel.errors import WeftError
 from weft.kernel.outgoing.sessions import open_session
 from weft.pb.agent.v1 import agent_pb2 as pb
+from weft.protocol.node_names import to_node_name
 from weft.protocol.peers import server_name
 
 from ..identity.join_text import JoinText, public_key_pin, root_pins
@@ -44,13 +45,14 @@ _SERVER_NAME = re.compile(r"server\..+\.weft")
 
 class Joiner:
     """Performs the first join. `servers` are `host:port` of HTTPS listeners, or `http://host:port` on
-    loopback. If `datacenter` is empty, the server's certificate supplies it."""
+    loopback. `name` is converted to the node's name. If `datacenter` is empty, the server's certificate
+    supplies it."""
 
     def __init__(
         self,
         servers: Sequence[str],
         text: JoinText,
-        node: str,
+        name: str,
         datacenter: str,
         files: MembershipFiles,
         random: Callable[[], float],
@@ -59,7 +61,8 @@ class Joiner:
     ) -> None:
         self._servers = tuple(servers)
         self._token = text
-        self._node = node
+        self._spelling = name
+        self._node = to_node_name(name)
         self._datacenter = datacenter
         self._files = files
         self._random = random
@@ -100,7 +103,13 @@ class Joiner:
         endpoint = await pinned_endpoint(server, self._token.pins, self._datacenter)
         async with open_session() as session:
             return await request_join(
-                session, endpoint, self._token, self._node, key, is_ephemeral=self._is_ephemeral
+                session,
+                endpoint,
+                self._token,
+                self._node,
+                key,
+                is_ephemeral=self._is_ephemeral,
+                spelling=self._spelling,
             )
 
 
@@ -112,9 +121,10 @@ async def request_join(
     key: ec.EllipticCurvePrivateKey,
     *,
     is_ephemeral: bool = False,
+    spelling: str = "",
 ) -> pb.JoinResponse:
     """Sends the join request. Raises JoinRefused, UntrustedServer, ServersUnreachable."""
-    path = "/v1/join?ephemeral" if is_ephemeral else "/v1/join"
+    path = f"/v1/join?spelling={quote(spelling, safe='')}{'&ephemeral' if is_ephemeral else ''}"
     answer = await _put(session, endpoint, path, _build_join_request(text, node, key))
     if not set(text.pins) & set(root_pins(answer.cluster.registry_ca_pem)):
         raise UntrustedServer(f"{endpoint.address} has a root certificate that the join token does not pin")

@@ -17,7 +17,7 @@ def load_membership(directory: Path, node: str, datacenter: str, *, may_be_new: 
     agent has a join token. Raises MembershipDamaged, ConfigError.
     """
     membership = MembershipFiles(directory).load("" if may_be_new else node)
-    if membership is None or node not in ("", membership.node):
+    if membership is None or not membership.has_name(node):
         return None
     if datacenter not in ("", membership.datacenter):
         raise ConfigError(
@@ -30,7 +30,7 @@ async def join_cluster(
     directory: Path,
     join_token: str,
     servers: Sequence[str],
-    node: str,
+    name: str,
     datacenter: str,
     random: Callable[[], float],
     *,
@@ -39,4 +39,4 @@ async def join_cluster(
     """Joins once a server answers. Raises JoinRefused, MembershipDamaged, ConfigError, EnvironmentProblem."""
     files = MembershipFiles(directory)
     text = JoinText.parse(join_token)
-    return await Joiner(servers, text, node, datacenter, files, random, is_ephemeral=is_ephemeral).join()
+    return await Joiner(servers, text, name, datacenter, files, random, is_ephemeral=is_ephemeral).join()

@@ -37,9 +37,11 @@ from ..catalog.tables.members import (
     record_agent_leaf,
     redeem_join_token,
     refuse_namesakes,
+    refuse_other_host,
     refuse_removed,
 )
 from ..catalog.tables.nodes import NODES
+from ..catalog.upgrade_gate import is_upgraded
 from ..errors import Conflict, CredentialRefused, NodeMayBeAlive, RetryLater
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
@@ -104,9 +106,17 @@ class Enroller:
         return self._log.view()[JOIN_TOKENS].get((text.id,)) or row, text
 
     async def join(
-        self, token_id: str, secret: str, node: str, csr_der: bytes, *, is_ephemeral: bool = False
+        self,
+        token_id: str,
+        secret: str,
+        node: str,
+        csr_der: bytes,
+        *,
+        is_ephemeral: bool = False,
+        spelling: str = "",
     ) -> Enrolled:
         """Redeems a join token. An agent may repeat this with the same key, in case the response was lost.
+        `spelling` is the name that the agent has converted to `node`.
 
         Raises CredentialRefused, Conflict, InvalidSpiffeId, CsrRefused, SignRateExceeded, and as `renew`
         does. Raises NotReady while the name belongs to an ephemeral node that this token may yet replace.
@@ -116,7 +126,9 @@ class Enroller:
         code = self._verify_token(state, token_id, secret)
         _check_name(state, token_id, node)
         _refuse_until_dead(state, token_id, node, csr_der)
-        return await self._redeem(state, token_id, code, node, csr_der, is_ephemeral=is_ephemeral)
+        return await self._redeem(
+            state, token_id, code, node, csr_der, is_ephemeral=is_ephemeral, spelling=spelling
+        )
 
     async def rejoin(self, request: RejoinRequest) -> Enrolled:
         """Readmits an agent that still has its previous private key, and returns its new certificate.
@@ -174,6 +186,7 @@ class Enroller:
         returning: Returning | None = None,
         *,
         is_ephemeral: bool = False,
+        spelling: str = "",
     ) -> Enrolled:
         identity = _identity(state, node)
         self._issuer.check_rate_limit(f"agent/{node}")
@@ -182,6 +195,8 @@ class Enroller:
         row = state[JOIN_TOKENS].get((token_id,))
         if row and row.allows_node(node):  # the log repeats this once all servers can, which settles a race
             refuse_namesakes(state, row, node)
+            if not row.prefix:  # such a token replaces no agent anyway
+                refuse_other_host(state, node, spelling)
 
         async def record(leaf: AgentLeaf) -> None:
             await self._writer.propose(
@@ -195,6 +210,7 @@ class Enroller:
                     acl_token=acl_token,
                     returning=returning,
                     is_ephemeral=is_ephemeral,
+                    spelling=spelling if is_upgraded(state) else "",  # 0.6.0 lacks the field
                 )
             )
 

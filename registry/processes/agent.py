@@ -74,7 +74,7 @@ from ..cluster.servers import NODE_VERSION_META
 from ..dns.recursor import Recursors
 from ..dns.server import DnsServer
 from ..dns.settings import DnsSettings
-from ..host import is_port_free, machine_name
+from ..host import is_port_free, machine_name, spelling_of
 from ..identity.agent_tokens import key_for_check
 from ..local_services.alias_permissions import PermissionLookup
 from ..local_services.definitions import NO_DEFINITIONS, DefinitionFiles, DefinitionPaths, read_paths
@@ -304,11 +304,12 @@ class AgentProcess:
                 home.path,
                 text,
                 settings.servers,
-                name,
+                settings.node_name or spelling_of(name),
                 settings.datacenter,
                 self._random,
                 is_ephemeral=settings.is_ephemeral,
             )
+            name = joined.node
             if stored:
                 home.reset_node_id(os.urandom)
             place.confirm()

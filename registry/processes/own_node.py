@@ -7,9 +7,10 @@ from weft.kernel.errors import ConfigError
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..catalog import rules
-from ..catalog.servers import ID_META, SERVER_SERVICE
+from ..catalog.servers import ID_META, SERVER_SERVICE, is_server_node
 from ..catalog.state import Cluster, State
 from ..catalog.tables.cluster import init_cluster
+from ..catalog.tables.members import MEMBERS
 from ..catalog.tables.nodes import NODES, Node
 from ..cluster.renaming import server_node_names
 from ..host import LOOPBACK, machine_name
@@ -43,6 +44,18 @@ def node_name(settings: ServerSettings, replica: ServerLog) -> str:
             "use that name, or another directory"
         )
     return stored or settings.node_name or machine_name()
+
+
+def check_no_agent(name: str, settings: ServerSettings, state: State) -> None:
+    """Raises ConfigError if this server would take over the node of an agent on another machine."""
+    node = state[NODES].get((name,))
+    if node is None or (name,) not in state[MEMBERS] or is_server_node(state, name):
+        return
+    if settings.cluster and node.address != settings.cluster.advertise:
+        raise ConfigError(
+            f"the agent at {node.address} has the node name {name} already: use another --node-name, or "
+            f"remove that agent first with weft operator remove-agent {name}"
+        )
 
 
 def _registered_name(replica: ServerLog) -> str:

@@ -105,7 +105,7 @@ from .data_keys import Keys, load_keys, load_server_tls
 from .leader_loop import LeaderLoop, enable_virtual_addresses
 from .listeners import Listeners
 from .log_engine import ServerLog, open_log
-from .own_node import build_node, check_datacenter, ensure_cluster, node_name
+from .own_node import build_node, check_datacenter, check_no_agent, ensure_cluster, node_name
 from .peering_port import PeeringPort
 from .readiness import ClusterFormation, check_operator_key
 from .server_secrets import ServerSecrets
@@ -260,6 +260,7 @@ class Registry:
         await self._formation.run(self._writer, self.node)
         await self.secrets.catch_up()
         self.secrets.check_keys()
+        check_no_agent(self.node, self.settings, self.log.view())
         await self_registration.register_with_retry()  # last, because a registered server gets its vote
         self._start_tasks(self_registration, runner)
         self.tasks.spawn_loop(self.secrets.run, "the cluster's secrets")

@@ -15,6 +15,7 @@ from weft.host.linux import memfd_create
 from weft.kernel.addresses import bracket_host
 from weft.kernel.errors import ConfigError, EnvironmentProblem
 from weft.kernel.files import read_certificates
+from weft.protocol.node_names import to_node_name
 
 from ..client import local_secret
 from ..client.api import ApiClient, ApiError, api_options
@@ -122,7 +123,7 @@ def envoy(api: ApiClient, arguments: tuple[str, ...], **params: Any) -> None:
     instance_id = params["proxy_id"] or params["sidecar_for"]
     api = local_secret.for_instance(api, instance_id, or_service=params["sidecar_for"])
     sidecar = find_sidecar(api, params["sidecar_for"], params["proxy_id"])
-    if params["node_name"] not in ("", sidecar.node):
+    if params["node_name"] and to_node_name(params["node_name"]) != to_node_name(sidecar.node):
         raise ConfigError(f"--node-name: the agent is node {sidecar.node}; run this on {params['node_name']}")
     document = envoy_bootstrap(_envoy_options(api, sidecar, params))
     warn_if_management_token(api, "Envoy's bootstrap", f"the identity of {sidecar.service}")

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable, WeftError
+from weft.protocol.node_names import to_node_name
 
 from ..client.api import ApiClient
 from ..options.aliases import flag_alias
@@ -24,7 +25,7 @@ from . import join_server
 EPILOG = """
 \b
 The first server, another server, and a machine with services:
-  weft join --init 10.0.0.1
+  weft join --init 10.0.0.1 --datacenter east
   weft join --as-server 10.0.0.1 --token-file servers.join
   weft join 10.0.0.1 --token-file vm1.join
 
@@ -69,7 +70,7 @@ _NEEDS_OPERATOR = ("expired", "removed", "clone")
     default="",
     callback=validate_name,
     metavar="NAME",
-    help="The servers' datacenter.  [default: that of SERVER]",
+    help="The cluster's name, which --init fixes for good.  [default: that of SERVER; with --init, dc1]",
 )
 @click.option(
     "--ephemeral/--no-ephemeral",
@@ -107,6 +108,8 @@ def command(
         raise click.UsageError("--init takes this machine's address, and no other server or token.")
     if ephemeral and (init or as_server):
         raise click.UsageError("--ephemeral is for agents; a server cannot be ephemeral.")
+    if "node_name" in named and (init or as_server):  # an agent converts its name itself
+        named["node_name"] = to_node_name(named["node_name"])
     if init:
         join_server.init_cluster(servers[0], named, form)
     elif not as_server:
@@ -148,7 +151,11 @@ def _join_as_agent(
     membership = _fetch_membership(agent) if state_of(AGENT).is_running else {"State": ""}
     is_member = membership["State"] not in ("", *_NEEDS_OPERATOR)
     is_joined = membership["State"] == "joined"
-    if is_joined and named.get("node_name") not in (None, membership.get("Node")):
+    if (
+        is_joined
+        and "node_name" in named
+        and to_node_name(named["node_name"]) != to_node_name(membership["Node"])
+    ):
         raise ConfigError(
             f"--node-name {named['node_name']}: this machine has joined as {membership['Node']}; to rename "
             f"it, first run: weft leave"

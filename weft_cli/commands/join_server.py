@@ -10,6 +10,7 @@ from weft.host.own_address import is_local_address, source_address_for
 from weft.kernel.addresses import is_loopback
 from weft.kernel.errors import ConfigError, EnvironmentProblem
 from weft.kernel.files import read_secret
+from weft.protocol.node_names import to_node_name
 
 from ..doctor.remedies import DATA_DIR, SERVER_STATE, SERVERS_JOIN
 from ..options.servers import parse_server_address
@@ -22,6 +23,7 @@ SERVER = "weft-server.service"
 SETTINGS_FILE = systemd.SETTINGS / "server.toml"
 JOIN_FILE = Path(SERVERS_JOIN)
 STATE = (Path(DATA_DIR), Path(SERVER_STATE))
+_KEYS_FILE = "keys/servers.join"  # in the data directory
 _UNDO = 'to start again, see "Servers" in the manual\'s page on installing'
 
 
@@ -111,7 +113,7 @@ def _require_same_cluster(server: str, pins: set[bytes]) -> None:
     from registry.agent_join.errors import ServerSilent
     from registry.agent_join.joining import check_servers
 
-    keys = STATE[0] / "keys/servers.join"
+    keys = STATE[0] / _KEYS_FILE
     if keys.exists():
         own = _root_pins(systemd.read(keys), str(keys))
         if pins and not pins & own:
@@ -129,24 +131,34 @@ def _ensure_running(wanted: dict[str, object], secret: str = "") -> bool:
     """Makes sure that the existing server runs. Returns whether anything changed. Raises ConfigError if it
     has other settings, because a member of a cluster cannot simply change its address or name."""
     from registry.host import machine_name
-    from registry.processes.cluster_init import DATACENTER_DEFAULT
 
     defaults = {
         "bind": "127.0.0.1",
         "init": False,
         "node_name": machine_name(),
-        "datacenter": DATACENTER_DEFAULT,
+        "datacenter": _stored_datacenter(),
     }
     current = defaults | read_settings(SETTINGS_FILE)
+    current["node_name"] = to_node_name(str(current["node_name"]))
     for key in (key for key in wanted if current[key] != wanted[key]):
         raise ConfigError(
-            f"this machine has a server already, with {key} = {json.dumps(current[key])} in {SETTINGS_FILE}; "
-            f"{_UNDO}"
+            f"this machine has a server already, with {key} = {json.dumps(current[key])}; {_UNDO}"
         )
     systemd.install(SERVER)
     # A running server has joined, and needs no token.
     has_new_token = bool(secret) and not state_of(SERVER).is_running and systemd.write(JOIN_FILE, secret)
     return systemd.start(SERVER, restart=has_new_token)
+
+
+def _stored_datacenter() -> str:
+    """Returns the datacenter of this machine's server, which a further server has learnt from the first."""
+    from registry.identity.cluster_secrets import ClusterSecrets
+    from registry.processes.cluster_init import DATACENTER_DEFAULT
+
+    keys = STATE[0] / _KEYS_FILE
+    if not keys.exists():
+        return DATACENTER_DEFAULT
+    return ClusterSecrets.parse(systemd.read(keys), str(keys)).datacenter
 
 
 def _require_clean_machine() -> None:

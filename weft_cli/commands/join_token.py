@@ -22,7 +22,9 @@ def command() -> None:
 
 
 @command.command()
-@click.option("--node", default="", metavar="NAME", help="Admit the node with this name.")
+@click.option(
+    "--node", default="", metavar="NAME", help="Admit the machine with this host name or node name."
+)
 @click.option(
     "--node-prefix", default="", metavar="PREFIX", help="Admit one new node whose name begins with PREFIX."
 )
@@ -91,6 +93,7 @@ def create(
     if entries and not token.get("Services"):
         api.call("DELETE", f"/v1/join-token/{token['ID']}")
         raise TooOld("--service and --gateway")
+    node = token["Node"]
     if node and entries and _has_joined(api, node):
         command = f"weft machine add {node} {' '.join(entries)}"
         say(f"{node} has joined already. To add to its list without a new join, run: {command}", err=True)

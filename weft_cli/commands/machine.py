@@ -11,6 +11,7 @@ import click
 from weft.answers.operator import Machine, MachineChange
 from weft.kernel.errors import ConfigError, EnvironmentProblem
 from weft.kernel.files import atomic_write, read_bounded
+from weft.protocol.node_names import find_node
 
 from ..client import local_secret
 from ..client.api import ApiClient, api_options, reject_cluster_flag
@@ -47,9 +48,11 @@ def command() -> None:
 def list_(api: ApiClient, form: str, node: str) -> None:
     """List the agents that have joined and the servers, or only NODE, with what each may run."""
     machines: list[Machine] = api.get("/v1/operator/machines")
-    machines = [row for row in machines if node.lower() in ("", row["Node"].lower())]
-    if node and not machines:
-        raise click.ClickException(f"no agent has joined as {node}, and no server has that name")
+    if node:
+        node = find_node(node, {row["Node"] for row in machines})
+        machines = [row for row in machines if row["Node"] == node]
+        if not machines:
+            raise click.ClickException(f"no agent has joined as {node}, and no server has that name")
     rows = [(row["Node"], "server" if row["Server"] else "agent", _listed(row)) for row in machines]
     show(form, machines, ("Node", "Type", "May run"), rows, "no machines")
 

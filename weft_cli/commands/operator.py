@@ -7,6 +7,7 @@ import click
 
 from weft.answers.operator import Autopilot, AutopilotState, JoinedAgent, RaftConfiguration
 from weft.kernel.codes import Code
+from weft.protocol.node_names import find_node
 
 from ..client.api import ApiClient, ApiError, api_options
 from ..client.enforcement import Loss, confirm_enforced, enforced_option
@@ -180,6 +181,7 @@ def remove_agent(api: ApiClient, form: str, node: str) -> None:
     machine is compromised or permanently gone. To come back, the machine must join again.
     """
     joined: list[JoinedAgent] = api.get("/v1/operator/agents", consistent="")
+    node = find_node(node, {row["Node"] for row in joined})
     api.call("DELETE", f"/v1/operator/agent/{node}")
     if all(row["Node"] != node for row in joined):
         raise click.ClickException(f"no agent had joined as {node}; see: weft operator agents")

@@ -1,6 +1,5 @@
 """Runs the checks of `weft doctor`, causes first, and omits findings that an earlier one explains."""
 
-import socket
 import ssl
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -8,6 +7,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 
+from registry.host import machine_name
 from weft.answers import Json
 from weft.answers.acl import Token
 from weft.answers.operator import KnownServer
@@ -131,7 +131,7 @@ class _Diagnosis:
             self._add(cluster.check_unreported(self._ours, remedies))
         if self._membership and (is_led or not has_problem(self.findings)):
             has_address = is_local_address(self._membership["Address"])
-            host_name = socket.gethostname()
+            host_name = machine_name()
             self._add(units.check_membership(self._membership, host_name, remedies, has_address=has_address))
         if self._leader:
             self._add(self._check_unit_tokens())

@@ -5,6 +5,7 @@ from typing import Annotated
 
 from weft.answers.agent import Membership
 from weft.kernel.addresses import host_of
+from weft.protocol.node_names import to_node_name
 
 from ...catalog.cross_table.registrations import deregister_node
 from ...catalog.state import State
@@ -78,6 +79,8 @@ async def force_leave(call: Call) -> Reply:
     """
     name = call.require_name("Missing node name")
     state = call.parts.log.view()
+    if (name,) not in state[NODES] and (to_node_name(name),) in state[MEMBERS]:
+        name = to_node_name(name)
     if (name,) not in state[NODES]:
         raise BadRequest(f"agent: No node found with name '{name[:100]}'")
     if any(server.name == name for server in all_servers(call)):

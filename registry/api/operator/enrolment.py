@@ -12,7 +12,9 @@ from weft.formats.json_body import Undecodable
 from weft.formats.reader import seconds
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.agent.v1.agent_pb2 import JoinRequest
+from weft.protocol.node_names import to_node_name, to_node_prefix
 
+from ...catalog import rules
 from ...catalog.state import State
 from ...catalog.tables.join_tokens import WATCH_JOIN_TOKENS, JoinToken, delete_join_token
 from ...catalog.tables.leaves import leaves_of
@@ -35,13 +37,14 @@ JOIN_BYTES_MAX = 16 * 1024  # a request with an RSA key of 8,192 bits takes 3 Ki
 ROUTES = Routes("operator")
 _ID = parameters.text("id", "The join token's `ID`.")
 _EPHEMERAL = parameters.flag("ephemeral", "The node is ephemeral.")
+_SPELLING = parameters.text("spelling", "The name that the agent has converted to the node's name.")
 _MAY_REMOVE = Rights("`operator:write`, or the token that this agent got when it joined")
 _Tokens = Annotated[list[answers.JoinToken], "Used ones stay until they expire."]
 _Gone = Annotated[bool, "True, also if there was none."]
 
 
 class JoinTokenRequest(TypedDict):
-    Node: Annotated[str, "The node that may join."]
+    Node: Annotated[str, "The node that may join, or its host name."]
     NodePrefix: Annotated[str, "In place of `Node`, the prefix of its name."]
     Reusable: Annotated[bool, "It admits any number of agents."]
     Services: Annotated[
@@ -73,8 +76,10 @@ async def create(call: Call, body: Annotated[JoinTokenRequest, MAY_BE_EMPTY]) ->
         return call.json(answers.JoinToken({"Token": str(line), **render_token(row)}))
     if bool(node) == bool(prefix) and not (reusable and not node):
         raise BadRequest("Exactly one of Node and NodePrefix must be set, to select which nodes may join")
+    if node or prefix:
+        rules.check_name("Node" if node else "NodePrefix", node or prefix)
     row, text = await call.parts.server.enroller.create_token(
-        prefix or node,
+        to_node_name(node) if node else to_node_prefix(prefix),
         ttl_ms,
         prefix=not node,
         description=body["Description"],
@@ -154,14 +159,17 @@ async def remove_member(call: Call) -> Reply:
     Its certificates, its token and its node go with it.
     """
     node = call.require_name("Missing node name")
-    member = call.parts.log.view()[MEMBERS].get((node,))
+    members = call.parts.log.view()[MEMBERS]
+    member = members.get((node,)) or members.get((to_node_name(node),))
+    if member:
+        node = member.node
     if not (member and member.accessor_id and member.accessor_id == call.caller.accessor_id):
         OPERATOR_WRITE.check(call.caller, node, node)
     await call.parts.writer.propose(lambda stamp: remove_agent(stamp, node))
     return call.json(True)
 
 
-@ROUTES.add("PUT /v1/join", OPEN, Json, _EPHEMERAL, INTERNAL)
+@ROUTES.add("PUT /v1/join", OPEN, Json, _EPHEMERAL, _SPELLING, INTERNAL)
 async def join(call: Call, body: Annotated[bytes, Schema("object")]) -> Reply:
     """Join as an agent.
 
@@ -174,6 +182,8 @@ async def join(call: Call, body: Annotated[bytes, Schema("object")]) -> Reply:
         json_format.Parse(body, request)
     except (json_format.ParseError, UnicodeDecodeError) as error:
         raise Undecodable(" ".join(str(error).split())[:200]) from None
+    if spelling := _SPELLING.of(call.query):
+        rules.check_label("spelling", spelling)
     server = call.parts.server
     joined = await server.enroller.join(
         request.token_id,
@@ -181,6 +191,7 @@ async def join(call: Call, body: Annotated[bytes, Schema("object")]) -> Reply:
         request.node,
         request.csr_der,
         is_ephemeral=_EPHEMERAL.of(call.query),
+        spelling=spelling,
     )
     log.info("agent joined", node=request.node, serial=f"{joined.leaf.issued.serial:x}")
     text = json_format.MessageToJson(server.cluster_info.join_response(joined), indent=None)

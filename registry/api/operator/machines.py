@@ -4,6 +4,7 @@ from typing import Annotated, TypedDict
 
 from weft.answers import operator as answers
 from weft.answers.marks import Limit
+from weft.protocol.node_names import find_node
 
 from ...catalog.cross_table.machine_lists import CHANGED, change_machine, instances_of
 from ...catalog.servers import SERVER_SERVICE, is_server_node, server_rows
@@ -42,8 +43,9 @@ class MachineRequest(TypedDict):
 def list_machines(reading: ReadRequest) -> ReadResult:
     """List the services that each machine may run."""
     state = reading.state
-    nodes = {member.node for member in state[MEMBERS].values()} | {row.node for row in server_rows(state)}
-    found = state.read(sorted(nodes), WATCH_MACHINES, WATCH_MEMBERS, watch_service(SERVER_SERVICE))
+    found = state.read(
+        sorted(_machine_nodes(state)), WATCH_MACHINES, WATCH_MEMBERS, watch_service(SERVER_SERVICE)
+    )
     return read_result(found, [_render(state, node) for node in found.rows])
 
 
@@ -53,7 +55,7 @@ async def change(call: Call, body: MachineRequest) -> Reply:
 
     Taking one off deregisters its instances on that node, and revokes their certificates.
     """
-    node = call.require_name("Missing node name")
+    node = find_node(call.require_name("Missing node name"), _machine_nodes(call.parts.log.view()))
     add = to_entries("Add", body["Add"])
     remove = to_entries("Remove", body["Remove"])
     if both := set(add).intersection(remove):
@@ -71,6 +73,10 @@ async def change(call: Call, body: MachineRequest) -> Reply:
         "WorkingTokens": _working_tokens(call, before, node, revoked),
     }
     return call.json(shown)
+
+
+def _machine_nodes(state: State) -> set[str]:
+    return {member.node for member in state[MEMBERS].values()} | {row.node for row in server_rows(state)}
 
 
 def _working_tokens(call: Call, state: State, node: str, service_ids: list[str]) -> list[str]:

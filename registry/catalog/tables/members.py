@@ -42,7 +42,8 @@ class Member:
     `silent_ms` is when the leader declared the agent silent, or 0. `seat` identifies the agent that holds the
     node's lease. `is_challenged` means that a second agent claims that lease, and `defences` counts the
     claims that the holder has refuted with a heartbeat (see `registry/identity/`). `is_dead` means that an
-    ephemeral node has shut down, or that its sidecars are silent too.
+    ephemeral node has shut down, or that its sidecars are silent too. `spelling` is the host name or
+    `--node-name` that the agent has converted to `node`, or "" if that is unknown.
     """
 
     node: str
@@ -56,6 +57,7 @@ class Member:
     defences: int = 0
     is_ephemeral: bool = False
     is_dead: bool = False
+    spelling: str = ""
     indexes: Indexes = NO_INDEXES
 
     def replaces(self, old: Member | None) -> bool:
@@ -111,13 +113,15 @@ def redeem_join_token(
     acl_token: Token | None,
     returning: enrolment_pb2.Returning | None = None,
     is_ephemeral: bool = False,
+    spelling: str = "",
 ) -> Command:
     """Builds the command that admits an agent. Its result is JOINED, or AGAIN for a retry with the same key.
 
     Fails with CredentialRefused unless the token is valid, unused and for this node. Fails with Conflict if a
     prefix token claims another member's name, or if the CA roots have changed since `leaf` was signed. A
     `returning` agent keeps its membership, or gets a new one unless an operator has removed the agent.
-    A prefix token may claim the name of a dead ephemeral node. It also fails as `refuse_namesakes` does.
+    A prefix token may claim the name of a dead ephemeral node. It also fails as `refuse_namesakes` and
+    `refuse_other_host` do.
     """
     command = new_command(stamp)
     sent = token_to_pb(acl_token) if acl_token else None
@@ -131,6 +135,7 @@ def redeem_join_token(
             acl_token=sent,
             returning=returning,
             is_ephemeral=is_ephemeral,
+            spelling=spelling,
         )
     )
     return command
@@ -199,7 +204,8 @@ def admit_agent(
     _mark_token_used(draft, row, command)
     digest = command.key_digest if is_returning else b""
     joined = Member(command.node, row.id, accessor_id, draft.now_ms, key_digest=digest)
-    draft.put(MEMBERS, replace(joined, is_ephemeral=command.is_ephemeral))
+    spelling = member.spelling if member and is_returning else command.spelling
+    draft.put(MEMBERS, replace(joined, is_ephemeral=command.is_ephemeral, spelling=spelling))
     draft.delete_key(REMOVED_AGENTS, command.node)
     keeps_own = is_returning and not is_unused_node_token(row, command.node)
     give_list(draft, command.node, row.services, keeps_own=keeps_own)
@@ -210,6 +216,7 @@ def admit_agent(
 def _claim_name(draft: Draft, command: enrolment_pb2.RedeemJoinToken, row: JoinToken) -> None:
     remove_dead_holder(draft, command, row)
     check_name_available(draft, row, command.node)
+    refuse_other_host(draft.state, command.node, command.spelling)
     refuse_namesakes(draft.state, row, command.node)
 
 
@@ -273,7 +280,11 @@ def _require_valid_token(draft: Draft, command: enrolment_pb2.RedeemJoinToken) -
     if row.expires_ms <= draft.now_ms:
         raise CredentialRefused(REFUSED)
     if not row.allows_node(command.node):
-        raise CredentialRefused(f"the join token is not for a node named {command.node}")
+        allowed = f"{row.node}*" if row.prefix else row.node or "a server"
+        raise CredentialRefused(
+            f"the join token is not for a node named {command.node}, but for {allowed}: "
+            "make a token for this name, or pass another --node-name"
+        )
     return row
 
 
@@ -301,6 +312,23 @@ def refuse_namesakes(state: State, row: JoinToken, node: str) -> None:
         member = state[MEMBERS].get((other,))
         if row.prefix and not (member and has_left(state, member)):
             raise Conflict(f"DNS takes {node} for the node {other}, which exists already: use another name")
+
+
+def refuse_other_host(state: State, node: str, spelling: str) -> None:
+    """Raises Conflict if another host has the name `node`, because its own name converts to that too.
+
+    An agent whose spelling is unknown counts as another host only while it is alive. Once it is silent, the
+    new agent is likelier to be the same machine, rebuilt.
+    """
+    member = state[MEMBERS].get((node,))
+    if not spelling or member is None or member.is_dead or (member.silent_ms and not member.spelling):
+        return
+    holder = member.spelling or node
+    if spelling != holder:
+        raise Conflict(
+            f"{spelling} becomes the node {node}, which the host {holder} has already: "
+            f"join with another --node-name, and a token for that; or pass --node-name {holder} to replace it"
+        )
 
 
 def is_name_taken(state: State, row: JoinToken | None, node: str) -> bool:

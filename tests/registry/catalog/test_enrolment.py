@@ -1,5 +1,6 @@
 """Join tokens and members: one use, one node, one key; and what the end of a membership takes along."""
 
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -359,3 +360,18 @@ def test_log_refuses_the_second_of_two_joins_whose_names_differ_in_case() -> Non
     old = Since.NAMESAKES_REFUSED - 1
     assert redeem(world, node="vm-1", key_digest=OTHER_KEY, version=old) == JOINED, "it keeps its result"
     assert redeem(world, node="vm-1", key_digest=OTHER_KEY) == AGAIN
+
+
+@pytest.mark.parametrize(
+    ("spelling", "silent_ms", "is_replaced"),
+    [("VM.1", 0, False), ("VM.1", 1_000, False), ("vm.1", 0, True), ("", 0, False), ("", 1_000, True)],
+)
+def test_log_lets_only_the_same_host_replace_an_agent(world, spelling, silent_ms, is_replaced):
+    """An agent of an earlier release has no spelling, and must be replaceable once its machine is rebuilt."""
+    redeem(world, spelling=spelling)
+    if silent_ms:
+        report(world, liveness.silent_report(the_member(world)), time_ms=silent_ms)
+    world.do(create_join_token(stamp(), token(id="f" * 16)))
+    with nullcontext() if is_replaced else pytest.raises(Conflict, match=r"vm\.1 becomes the node vm-1"):
+        redeem(world, token_id="f" * 16, key_digest=OTHER_KEY, spelling="vm.1")
+    assert (world.state[MEMBERS].get(("vm-1",)).join_token != ID) == is_replaced

@@ -95,6 +95,20 @@ def test_repeated_server_join_is_idempotent_and_rejects_other_settings(machine, 
     assert all(it in err for it in ('bind = "127.0.0.1"', 'datacenter = "dc1"', "another cluster"))
 
 
+def test_joined_server_accepts_the_datacenter_that_it_has_learnt_and_its_name_as_typed(tmp_path, capsys):
+    keys = load_managed_keys(
+        tmp_path / "first", "east", "127.0.0.1:8300", ["127.0.0.1"], init=True, join_file=None
+    )
+    secrets = keys.servers_file.read_text()
+    flags = ["--as-server", "--node-name=S2.corp"]
+    assert join_by_pipe(secrets, *flags) == 0
+    assert tomllib.loads(join_server.SETTINGS_FILE.read_text())["node_name"] == "s2-corp"
+    systemd.write(tmp_path / "link/keys/servers.join", secrets)
+    assert join_by_pipe(secrets, *flags, "--datacenter=east") == 0
+    assert join_by_pipe(secrets, *flags, "--datacenter=dc1") == 2
+    assert 'datacenter = "east"' in capsys.readouterr().err
+
+
 def test_join_init_warns_if_hostname_resolves_to_loopback(monkeypatch, capsys):
     resolve = socket.getaddrinfo
     monkeypatch.setattr(socket, "getaddrinfo", lambda _, port, **how: resolve("127.0.1.1", port, **how))

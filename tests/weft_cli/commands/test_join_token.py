@@ -1,10 +1,13 @@
 """`weft join-token` and what `weft operator` and `weft members` say of agents, against a running registry."""
 
+import asyncio
 import json
 
 import pytest
 
 from registry.identity.join_text import JoinText
+from tests.support.control_plane.enrolment import joined
+from tests.support.control_plane.registry import running_registry
 from tests.support.real_processes.dev import Dev, running_dev
 from weft_cli.program import run
 
@@ -33,6 +36,19 @@ def test_a_token_is_made_listed_and_revoked(dev: Dev, capsys: pytest.CaptureFixt
     assert text.secret not in out
     said(capsys, dev, "join-token", "delete", text.id)
     assert text.id not in said(capsys, dev, "join-token", "list")[0]
+
+
+async def test_agent_is_removed_by_its_host_name(tmp_path, capsys):
+    async with running_registry() as client:
+        await joined(client, tmp_path, "VM2.corp")
+        assert (
+            await asyncio.to_thread(
+                run, ["operator", "remove-agent", "VM2.corp", "--http-addr", client.url("")]
+            )
+            == 0
+        )
+        assert "Removed: vm2-corp\n" in capsys.readouterr().out
+        assert await client.get("/v1/operator/agents") == []
 
 
 def test_removing_unknown_token_or_agent_fails(dev: Dev, capsys: pytest.CaptureFixture[str]) -> None:

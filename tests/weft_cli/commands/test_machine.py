@@ -73,6 +73,16 @@ def test_list_changes_and_a_repeat_is_unchanged(operator, capsys):
         assert said["Services"] == ["mesh-gateway/mesh-gateway", "web"]
 
 
+def test_machine_is_found_by_its_host_name(operator, capsys):
+    assert (
+        run(["machine", "add", "N1.", "db", *AS_OPERATOR])
+        == run(["machine", "list", "N1.", *AS_OPERATOR])
+        == 0
+    )
+    changed, _, row = capsys.readouterr().out.splitlines()
+    assert (changed, row.split()[0]) == ("n1 may run: db, web", "n1")
+
+
 @pytest.mark.parametrize(
     ("words", "code"),
     [
@@ -123,10 +133,10 @@ def test_join_token_shows_its_services_and_names_the_shorter_way(operator, capsy
 
 
 def test_join_token_for_a_joined_node_points_to_machine_add(fake, capsys):
-    token = {"ID": "1", "Token": "t", "Services": ["db"]}
+    token = {"ID": "1", "Token": "t", "Node": "vm1", "Services": ["db"]}
     fake.answers(token, "/v1/join-token")
     fake.answers([{"Node": "vm1"}])
-    assert run(["join-token", "create", "--node=vm1", "--service=db", "--format=json"]) == 0
+    assert run(["join-token", "create", "--node=VM1", "--service=db", "--format=json"]) == 0
     assert "weft machine add vm1 db\n" in capsys.readouterr().err
 
 
