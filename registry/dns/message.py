@@ -6,6 +6,7 @@ otherwise answer each other for ever.
 """
 
 import struct
+from collections import Counter
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
@@ -190,7 +191,7 @@ def write(query: Query, reply: Reply, *, recursion: bool) -> bytes:
     counts = [writer.add(wanted), writer.add(reply.authority), 0]
     is_cut = counts[0] < len(wanted)
     if not is_cut:
-        counts[2] = writer.add(reply.additional)
+        counts[2] = writer.add(_additional_records(query, reply))
     flags = QR | reply.rcode & 0xF | AA * reply.is_ours | TC * is_cut
     flags |= RD * query.wants_recursion | RA * recursion
     return writer.finish(flags, counts, _opt_record(query.edns, reply.rcode) if query.edns else b"")
@@ -207,6 +208,21 @@ def _limit_udp_answers(query: Query, reply: Reply) -> list[Record]:
     if plain and query.question.kind in (A, AAAA, ANY):
         return reply.answer[: UDP_PLAIN_ANSWERS + sum(record.kind == CNAME for record in reply.answer)]
     return reply.answer
+
+
+def _additional_records(query: Query, reply: Reply) -> list[Record]:
+    """Gives a host's addresses once for each SRV record that names it, as Consul does.
+
+    HAProxy uses each address record for one SRV record only, so it would miss a machine's further instances.
+    The repeats come last, so that they never take the room of another host's address.
+    """
+    if query.question.kind != SRV:
+        return reply.additional
+    uses = Counter(record.data[SRV_HEAD.size :] for record in reply.answer if record.kind == SRV)
+    distinct = dict.fromkeys(reply.additional)
+    addresses = (record for record in distinct if record.kind in (A, AAAA))
+    repeats = [record for record in addresses for _ in range(uses[record.name] - 1)]
+    return [*distinct, *repeats]
 
 
 class _Writer:

@@ -83,6 +83,18 @@ def test_srv_record_has_node_or_addr_target_and_health_based_weight(world: Memor
     assert glue == {"n1.node.dc1.consul.": "10.0.0.1", "0a010002.addr.dc1.consul.": "10.1.0.2"}
 
 
+def test_srv_answer_has_an_address_for_each_instance_of_a_machine(world):
+    """HAProxy needs that. dnspython would merge the repeats, so the test counts them in the message."""
+    for port in range(9001, 9006):
+        world.register(service(f"many-{port}", "many", port=port))
+    world.register(service("many-far", "many", address="10.1.0.9"))
+    query = dns.message.make_query("many.service.consul", "SRV")
+    wire = resolver(world).dns_resolver.resolve(query.to_wire(), Transport.TCP)
+    addresses = [rrset[0].address for rrset in dns.message.from_wire(wire, one_rr_per_rrset=True).additional]
+    assert sorted(addresses[:2]) == ["10.0.0.1", "10.1.0.9"]
+    assert addresses[2:] == ["10.0.0.1"] * 4
+
+
 def test_srv_targets_use_queried_domain_and_resolve(world: MemoryCatalog) -> None:
     asked = resolver(world)
     for data in asked.ask("web.service.weft", "SRV").answer[0]:

@@ -1,19 +1,23 @@
-"""`dig`, the page about DNS as it is typed, and HAProxy: all against a real `weft dev`."""
+"""`dig`, the page about DNS as it is typed, and its recipes: all against a real `weft dev`."""
 
 import re
 import shlex
-import socket
 import subprocess
 import sys
 import uuid
 from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
+from http.client import HTTPConnection
 from pathlib import Path
+from threading import Thread
 from typing import Any
+from wsgiref.simple_server import make_server
 
 import pytest
 
 from tests.support.plugins import external_programs
-from tests.support.processes import Child
+from tests.support.processes import Child, free_port, wait_for_port
 from tests.support.real_processes.dev import Dev, running_dev
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
@@ -126,47 +130,81 @@ def test_documented_dns_commands_print_documented_output(tmp_path: Path) -> None
     assert re.sub(r"id: \d+", "id: …", ran.stdout) == printed
 
 
+def recipe(beginning, dev):
+    """The page's block that begins so, with the port of this registry."""
+    (block,) = re.findall(rf"^```\n({beginning}.*?)^```", PAGE, re.M | re.S)
+    return block.replace("8600", dev.dns.rpartition(":")[2])
+
+
 HAPROXY = """
-global
-    stats socket {socket} mode 600 level admin
 defaults
     mode http
     timeout connect 5s
     timeout client 5s
     timeout server 5s
 listen front
-    bind {folder}/front.sock
+    bind 127.0.0.1:{port}
     use_backend orders
 """
 
 
 @pytest.mark.peer("haproxy")
-def test_documented_haproxy_config_discovers_servers_by_srv(dev: Dev, tmp_path: Path) -> None:
-    match = re.search(r"^resolvers weft\n.*?(?=^```)", PAGE, re.M | re.S)
-    assert match
-    control, config = tmp_path / "control", tmp_path / "haproxy.cfg"
-    page = match[0].replace("8600", dev.dns.rpartition(":")[2])
-    config.write_text(HAPROXY.format(socket=control, folder=tmp_path) + page)
-    with Child([external_programs.require("haproxy"), "-db", "-f", config], tmp_path / "log") as haproxy:
-        expected = {("10.1.1.1", "50051"), ("10.1.1.2", "50052")}
-        eventually(
-            lambda: haproxy_servers(control) == expected, f"HAProxy has {expected}", DEADLINE_S, child=haproxy
-        )
+@pytest.mark.parametrize("address", ["", "127.0.0.1", "n1.node.consul"])
+def test_documented_haproxy_config_reaches_all_instances_of_a_machine(tmp_path, address):
+    port = free_port()
+    reached = set()
+
+    def reaches_all():
+        with closing(HTTPConnection("127.0.0.1", port, timeout=DEADLINE_S)) as connection:
+            connection.request("GET", "/")
+            with connection.getresponse() as answer:
+                if answer.status == 200:
+                    reached.add(int(answer.read()))
+        return reached == ports
+
+    with running_dev("--node-name", "n1") as dev, ExitStack() as stack:
+        ports = {stack.enter_context(application()) for _ in range(5)}
+        for number in ports:
+            dev.register({"ID": f"orders-{number}", "Name": "orders", "Port": number, "Address": address})
+        config = tmp_path / "haproxy.cfg"
+        config.write_text(HAPROXY.format(port=port) + recipe("resolvers weft", dev))
+        with Child([external_programs.require("haproxy"), "-db", "-f", config], tmp_path / "log") as haproxy:
+            eventually(reaches_all, "each instance gets a call", DEADLINE_S, child=haproxy, despite=OSError)
 
 
-def haproxy_servers(control: Path) -> set[tuple[str, str]]:
-    """Address and port of each server that it has found."""
-    with socket.socket(socket.AF_UNIX) as asked:
+@contextmanager
+def application():
+    """Yields its port, which is also its answer."""
+
+    def answer(environ, start_response):
+        start_response("200 OK", [])
+        return [environ["SERVER_PORT"].encode()]
+
+    with make_server("127.0.0.1", 0, answer) as server:
+        Thread(target=server.serve_forever, args=(0.01,)).start()
         try:
-            asked.connect(str(control))
-        except OSError:
-            return set()  # it does not listen yet
-        asked.sendall(b"show servers state orders\n")
-        said = b"".join(iter(lambda: asked.recv(65536), b"")).decode()
-    names, *rows = [line.split() for line in said.splitlines() if " " in line]
-    columns = names[1:]
-    states = [dict(zip(columns, row, strict=False)) for row in rows]
-    return {(it["srv_addr"], it["srv_port"]) for it in states if it["srv_addr"] != "-"}
+            yield server.server_port
+        finally:
+            server.shutdown()
+
+
+@pytest.mark.peer("dnsmasq", "dig")
+def test_documented_dnsmasq_config_forwards_both_domains(dev, tmp_path):
+    """dnsmasq has no other server, so it asks nobody else."""
+    port = free_port()
+    config = tmp_path / "dnsmasq.conf"
+    config.write_text(recipe("server=", dev))
+    alone = ("--no-daemon", "--no-resolv", "--no-hosts", "--bind-interfaces", "--listen-address=127.0.0.1")
+    command = [external_programs.require("dnsmasq"), *alone, f"--port={port}", f"--conf-file={config}"]
+    through = replace(dev, dns=f"127.0.0.1:{port}")
+    with Child(command, tmp_path / "log") as dnsmasq:
+        wait_for_port(dnsmasq, port)
+        for domain in ("consul", "weft"):
+            assert dig(through, f"orders.service.{domain}", "+short") == ["10.1.1.1", "10.1.1.2"]
+            assert len(dig(through, f"_orders._tcp.service.{domain}", "SRV", "+short")) == 2
+        assert "status: NXDOMAIN" in "\n".join(dig(through, "late.service.consul"))
+        dev.register({"Name": "late", "Address": "10.1.2.1"})
+        assert dig(through, "late.service.consul", "+short") == ["10.1.2.1"]
 
 
 @pytest.mark.peer("dig")

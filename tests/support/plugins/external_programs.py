@@ -14,6 +14,7 @@ import pytest
 DEBIAN_PACKAGES = {
     "ansible-playbook": "ansible-core",
     "dig": "bind9-dnsutils",
+    "dnsmasq": "dnsmasq-base",
     "haproxy": "haproxy",
     "nginx": "nginx-light",
     "gunicorn": "gunicorn",
