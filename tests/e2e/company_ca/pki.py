@@ -90,10 +90,10 @@ class Vault:
     """Its PKI engine holds an intermediate of the company's root."""
 
     def __init__(self, address):
-        self._address = address
+        self.address = address
 
     def write(self, path, **fields):
-        url, token = f"http://{self._address}/v1/{path}", {"X-Vault-Token": "root"}
+        url, token = f"http://{self.address}/v1/{path}", {"X-Vault-Token": "root"}
         request = urllib.request.Request(url, json.dumps(fields).encode(), token)
         with urllib.request.urlopen(request, timeout=60) as answer:
             return json.loads(answer.read() or "{}").get("data", {})
