@@ -7,6 +7,7 @@ weft_servers:
     s2: {ansible_host: 10.0.0.2}
     s3: {ansible_host: 10.0.0.3}
   vars:
+    weft_datacenter: east # the cluster's permanent name; give each cluster its own
     weft_intentions:
       - {source: web, destination: orders}
 

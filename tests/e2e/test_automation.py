@@ -58,7 +58,11 @@ def has_three_voters(site):
 def test_ansible_role_idempotently_builds_updates_and_repairs_cluster(playbook):
     with ssh_hosts(RELEASES) as site:
         site["vm1"].run(f"systemd-run {APPLICATION} && systemd-run {APPLICATION.replace('9001', '9003')}")
+        edit(playbook, "{ansible_host: 10.0.0.2}", "{ansible_host: 10.0.0.2, weft_node_name: S2.corp}")
+        edit(playbook, "10.0.0.4\n", "10.0.0.4\n      weft_node_name: VM1.corp\n")
         assert play(site, playbook).keys() == RELEASES.keys()
+        assert {"s2-corp", "vm1-corp", "east"} <= set(operator(site, "members").split())
+        edit(playbook, "VM1.corp", "renamed")  # a machine that has joined keeps its name
         eventually(lambda: has_three_voters(site), "three servers vote")
         with no_failed_call(site["vm2"]):
             before = processes(site)
@@ -79,7 +83,7 @@ def test_ansible_role_idempotently_builds_updates_and_repairs_cluster(playbook):
         assert [play(site, playbook, "--limit vm1") for _ in range(2)] == [{"vm1": 2}, {}]
         lists = json.loads(operator(site, "machine list --format json"))
         assert {machine["Node"]: machine["Services"] for machine in lists if machine["Services"]} == {
-            "vm1": ["orders"],
+            "vm1-corp": ["orders"],
             "vm2": ["web"],
         }
         agents_join = site["s2"].run(f"cat {KEYS}/agents.join").strip()

@@ -46,8 +46,11 @@ def type_line(mesh, line, names):
     remote = re.fullmatch(r"ssh (\w+) (.*?) (\| .*)", line)
 
     def at(name):
-        typed = f"printf '{mesh.machine(remote[1]).run(remote[2])}' {remote[3]}" if remote else line
-        return mesh.machine(name).run(typed, timeout_s=INSTALL_S)
+        here = mesh.machine(name)
+        if not remote:
+            return here.run(line, timeout_s=INSTALL_S)
+        printed = mesh.machine(remote[1]).run(here.run(f"echo {remote[2]}"))  # the local shell expands it
+        return here.run(f"printf '{printed}' {remote[3]}", timeout_s=INSTALL_S)
 
     return each(at, names)
 
@@ -83,6 +86,8 @@ def assert_web_obtains_no_other_identity_and_changes_no_rule(mesh):
 
 def test_documented_install_works_and_purge_leaves_nothing():
     with hosts(with_only_the_file) as mesh:
+        for name in ("s2", "vm2"):  # their nodes have the lower-case names
+            mesh.machine(name).run(f"hostname {name.upper()}")
         outputs = install_as_documented(mesh)
         assert len(outputs) <= 15
         assert "examples/" in outputs[-1] and "monitoring/" in outputs[-1]
@@ -91,7 +96,8 @@ def test_documented_install_works_and_purge_leaves_nothing():
         mesh.until(lambda: not mesh.ailments(), "three servers vote, and doctor is content")
         version, form = mesh.front.run("weft --version 2>&1").removeprefix("weft ").splitlines()
         assert form.endswith("compiled")
-        assert mesh.weft("members 2>&1").count(version) == 5
+        members = mesh.weft("members 2>&1")
+        assert members.count(version) == members.count("east") == 5
         assert mesh.front.run("find /etc/systemd -type f -name 'weft-*'; dpkg --verify weft") == ""
         repeats = {"s1": "join --init 10.0.0.1", "s2": "join --as-server 10.0.0.1", "vm1": "join 10.0.0.1"}
         for name, typed in (repeats | {"vm2": "enable web --upstream orders=9002"}).items():

@@ -2,6 +2,16 @@
   ansible.builtin.stat: {path: /var/lib/weft-agent/membership.json, get_checksum: false}
   register: weft_membership
 
+- name: Read the agent's membership
+  ansible.builtin.slurp: {src: /var/lib/weft-agent/membership.json}
+  when: weft_membership.stat.exists
+  register: weft_file
+  no_log: true
+
+- name: Note the name under which the agent has joined, or will join
+  ansible.builtin.set_fact:
+    weft_node: "{{ (weft_file.content | b64decode | from_json).node if weft_membership.stat.exists else weft_node_name }}"
+
 - name: Ask whether the agent was away for too long
   ansible.builtin.uri: {url: http://127.0.0.1:8500/v1/agent/membership, use_proxy: false}
   when: weft_membership.stat.exists
@@ -14,7 +24,7 @@
   block:
     - name: Create a join token
       ansible.builtin.command: >-
-        weft join-token create --node {{ weft_node_name | quote }} {{ weft_as_operator }}
+        weft join-token create --node {{ weft_node | quote }} {{ weft_as_operator }}
         {% for name in weft_services %} --service {{ name | quote }}{% endfor %}
       delegate_to: "{{ weft_server }}"
       register: weft_token
@@ -24,7 +34,7 @@
     - name: Use the token
       ansible.builtin.include_tasks: with_token.yml
       vars:
-        command: weft join {{ weft_addresses[weft_server] | quote }} --node-name {{ weft_node_name | quote }}
+        command: weft join {{ weft_addresses[weft_server] | quote }} --node-name {{ weft_node | quote }}
         token: "{{ weft_token.stdout }}"
 
 - name: Give the agent all servers

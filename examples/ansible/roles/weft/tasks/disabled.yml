@@ -4,14 +4,13 @@
   changed_when: "'unchanged' not in weft_result.stdout_lines"
 
 - name: Read the machine's list
-  ansible.builtin.command: weft machine list {{ weft_node_name | quote }} --format json {{ weft_as_operator }}
+  ansible.builtin.command: weft machine list {{ weft_node | quote }} --format json {{ weft_as_operator }}
   delegate_to: "{{ weft_server }}"
   register: weft_list
   changed_when: false
-  failed_when: false # a server of the previous release knows no lists
 
 - name: Take the service off the machine's list
-  ansible.builtin.command: weft machine remove {{ weft_node_name | quote }} {{ item | quote }} {{ weft_as_operator }}
+  ansible.builtin.command: weft machine remove {{ weft_node | quote }} {{ item | quote }} {{ weft_as_operator }}
   delegate_to: "{{ weft_server }}"
-  when: weft_list.rc == 0 and item in (weft_list.stdout | from_json)[0].Services
+  when: item in (weft_list.stdout | from_json)[0].Services
   changed_when: true

@@ -1,6 +1,8 @@
 # Only if every server answers that it is new. A rebuilt first server joins the others instead.
 - name: Start a new cluster
-  ansible.builtin.command: weft join --init {{ weft_addresses[inventory_hostname] | quote }} --node-name {{ weft_node_name | quote }}
+  ansible.builtin.command: >-
+    weft join --init {{ weft_addresses[inventory_hostname] | quote }}
+    --datacenter {{ weft_datacenter | quote }} --node-name {{ weft_node_name | quote }}
   when: weft_new == groups.weft_servers
   changed_when: true
 
@@ -25,6 +27,16 @@
   when: inventory_hostname not in weft_new
   register: weft_result
   changed_when: "'unchanged' not in weft_result.stdout_lines"
+
+- name: Read the server's settings
+  ansible.builtin.slurp: {src: /etc/weft/server.toml}
+  register: weft_file
+  no_log: true
+
+- name: Note the name under which the server has joined
+  ansible.builtin.set_fact:
+    weft_node: >-
+      {{ weft_file.content | b64decode | regex_findall('(?m)^node_name *= *"(.+?)"') | first | default(weft_node_name) }}
 
 - name: Write the intentions
   ansible.builtin.command: >-

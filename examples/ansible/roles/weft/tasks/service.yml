@@ -2,9 +2,9 @@
   ansible.builtin.stat: {path: "/etc/weft/services/{{ item.key }}.env", get_checksum: false}
   register: weft_stored
 
-# A service that has an ACL token keeps it, so that its machine can go back to the previous release.
+# A service that has an ACL token keeps it, and stays off the list.
 - name: Let the machine run the service
-  ansible.builtin.command: weft machine add {{ weft_node_name | quote }} {{ item.key | quote }} {{ weft_as_operator }}
+  ansible.builtin.command: weft machine add {{ weft_node | quote }} {{ item.key | quote }} {{ weft_as_operator }}
   delegate_to: "{{ weft_server }}"
   when: not weft_stored.stat.exists
   register: weft_result
