@@ -14,6 +14,7 @@ from tests.support.data_plane.ingress import gateway, listener, route, rule, run
 from tests.support.plugins.external_programs import require
 from tests.support.processes import Child, free_port, wait_for_port
 from tests.support.sources import PROJECT
+from tests.support.waiting import until
 
 HAPROXY = """
 listen replicas
@@ -22,6 +23,8 @@ listen replicas
   timeout client 9s
   timeout server 9s
   bind fd@{front}
+  log stdout format raw daemon
+  log-format retries=%rc
   {option}
   server stopped 127.0.0.1:{stopped}
   server running 127.0.0.1:{running}
@@ -49,19 +52,22 @@ async def edge(tmp_path):
 
 
 @pytest.mark.peer("haproxy")
-async def test_haproxy_passes_over_a_gateway_that_refuses(edge, tmp_path):
+async def test_haproxy_passes_over_a_gateway_that_refuses_at_the_first_retry(edge, tmp_path):
     """Each connection begins at the other replica, so one of the two meets the stopped one."""
     option = from_page("operating/gateways.md", r"HAProxy: `(.*?)`")
     await edge.write(gateway(listener(edge.port)), route(rule()))
     config = tmp_path / "haproxy.cfg"
+    log = tmp_path / "haproxy.log"
     with socket.create_server(("127.0.0.1", 0)) as front:
         config.write_text(
             HAPROXY.format(front=front.fileno(), option=option, stopped=free_port(), running=edge.port)
         )
-        with Child([require("haproxy"), "-db", "-f", config], pass_fds=[front.fileno()]):
+        with Child([require("haproxy"), "-db", "-f", config], log, pass_fds=[front.fileno()]):
             for _ in range(2):
                 reply = await edge.get(headers={"Connection": "close"}, port=front.getsockname()[1])
                 assert reply.status == 200
+            await until(lambda: log.read_text().count("retries=") >= 2)
+    assert max(map(int, re.findall(r"retries=(\S+)", log.read_text()))) == 1
 
 
 @pytest.mark.peer("nginx")
