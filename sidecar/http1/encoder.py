@@ -14,6 +14,7 @@ from ..h2.names import UPGRADE
 from ..h2.octets import identity
 from ..h2.primitives import decode_integer
 from . import declined_upgrade, websocket
+from .logins import CREDENTIALS, has_login, is_login
 from .statuses import REASONS
 
 HAS_LENGTH: Final = 0x01  # content-length is among the fields
@@ -25,6 +26,7 @@ TUNNEL: Final = 0x20  # CONNECT, or an upgrade
 LENGTHLESS: Final = 0x40  # the method needs no "content-length: 0" for an empty body
 UPGRADE_DECLINED: Final = 0x80  # a 2xx response that declines an upgrade
 EXPECTS: Final = 0x80  # a request whose body waits for 100
+LOGIN: Final = 0x100  # a request that logs its connection in; only in `Encoder.marks`, not in the octet
 
 MEMO_ENTRIES_MAX = 128
 MEMO_BYTES_MAX = 64 * 1024
@@ -50,7 +52,7 @@ class _Lines:
 
     def __init__(self, fields: tuple[Field, ...], encoded: bytes) -> None:
         self.fields = fields
-        self.marks: int = encoded[0]
+        self.marks: int = encoded[0] | (LOGIN if has_login(fields) else 0)
         before, version, after = encoded[1:].partition(b" HTTP/1.1\r\n")
         self.before: bytes = before
         self.after: bytes = version + after
@@ -89,11 +91,13 @@ class Encoder(BlockEncoder):
                 marks |= HAS_LENGTH
             elif name == b"date":
                 marks |= HAS_DATE
+            elif name.endswith(b"authorization") and name in CREDENTIALS and is_login(wire[start:at]):
+                marks |= LOGIN
             parts += name, b": ", wire[start:at], b"\r\n"
         if cookies:  # HTTP/1.1 needs all cookies in one field (RFC 9113 section 8.2.3)
             parts += b"cookie: ", b"; ".join(cookies), b"\r\n"
         self.marks = marks
-        parts[0] = _MARKS[marks]
+        parts[0] = _MARKS[marks & 0xFF]
         return b"".join(parts)
 
     def _encode_and_cache(self, fields: tuple[Field, ...]) -> _Lines:

@@ -410,5 +410,11 @@ def wrong_protocol_reply(destination: str, need: str) -> LocalReply:
     return _WRONG_PROTOCOL._replace(grpc_message=f"weft: {need}, which {destination} does not speak")
 
 
+def login_reply(destination: str) -> LocalReply:
+    """The reply in place of a challenge that belongs to one connection."""
+    problem = f"a login of several steps, such as NTLM, needs a connection of its own to {destination}"
+    return _WRONG_PROTOCOL._replace(grpc_message=f'weft: {problem}; declare its Protocol as "tcp"')
+
+
 def _reply(reply: LocalReply, message: str, *, acquitted: bool = False) -> Decision:
     return Decision(Action.REPLY, reply=reply._replace(grpc_message=f"weft: {message}"), blameless=acquitted)

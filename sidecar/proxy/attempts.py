@@ -12,10 +12,12 @@ from ..h2.block import Block
 from ..h2.errors import ErrorCode
 from ..h2.outbox import NEVER
 from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
+from ..http1 import logins
 from ..policy import failures
 from ..policy.failover import BUDGET_POLL_INTERVAL_S, BUDGET_WAIT_S, is_unavailable_status
 from ..policy.failures import Action, Candidate, Decision, Failure, FailureKind
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply, Response
+from ..policy.response_filter import all_fields
 from ..policy.retry import NO_POLICY, PUSHBACK, backoff_s, is_repetition, with_previous_attempts
 from ..policy.timeouts import has_expired, request_timeout
 from . import evidence
@@ -251,6 +253,20 @@ def on_malformed_response(upstream: Upstream, exchange: Exchange, detail: str) -
     """Handles a response that broke the protocol. The stream has already been reset."""
     upstream.report("malformed_response", problem=detail)
     _retry_or_fail(exchange, upstream.endpoint, Failure(FailureKind.MALFORMED, upstream.pool.name, detail))
+
+
+def refuse_login(upstream: Upstream, exchange: Exchange, response: Block) -> bool:
+    """Replaces a challenge that the caller would answer on another connection. Returns whether it did."""
+    request = all_fields(exchange.plan.fields, exchange.block.extra)
+    fields = all_fields(response.head.fields, response.extra)
+    if not logins.needs_next_leg(request, response.head.status, fields):
+        return False
+    if upstream.tls_peer is None:  # the application keeps the half-done login with the connection
+        upstream.retire()
+    reply = failures.login_reply(exchange.plan.series.call.destination)
+    upstream.report(reply.reason, problem=reply.grpc_message)
+    _reply_with_body(exchange, reply)
+    return True
 
 
 def retry_on_error(upstream: Upstream, stream: Stream, error: Block, end: int) -> bool:

@@ -16,7 +16,7 @@ from ..h2.settings import RESPONSE_HEADER_LIST_BYTES_MAX
 from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from ..http1 import declined_upgrade, websocket
 from ..http1.decoder import Decoder
-from ..http1.encoder import EXPECTS, TRAILERS, RequestEncoder, encode_chunk, finish_request, last_chunk
+from ..http1.encoder import EXPECTS, LOGIN, TRAILERS, RequestEncoder, encode_chunk, finish_request, last_chunk
 from ..http1.errors import BadMessage
 from ..http1.hop_by_hop import CONTINUE_S
 from ..http1.message import Message
@@ -45,9 +45,9 @@ class Http1Upstream(Upstream):
     """The client role of one HTTP/1.1 connection."""
 
     __slots__ = (
-        "aio", "announced_idle_s", "chunked", "got_eof", "headers_received", "idle_until", "keep_alive",
-        "last_read_at", "paused_at", "protocol", "read_paused", "reader", "responded", "served", "sid",
-        "timer", "timer_at", "tunnel", "tunnel_ended", "waited_s", "websocket_key", "withheld_end",
+        "aio", "announced_idle_s", "chunked", "got_eof", "has_login", "headers_received", "idle_until",
+        "keep_alive", "last_read_at", "paused_at", "protocol", "read_paused", "reader", "responded", "served",
+        "sid", "timer", "timer_at", "tunnel", "tunnel_ended", "waited_s", "websocket_key", "withheld_end",
         "withholding",
     )  # fmt: skip
 
@@ -67,6 +67,7 @@ class Http1Upstream(Upstream):
         self.withholding = False  # the body waits for the application's 100 or 101
         self.withheld_end = b""  # a withheld empty body's last chunk, which a zero window would not hold back
         self.keep_alive = True
+        self.has_login = False  # the application may take any further request for that of the same user
         self.served = 0
         self.responded = False  # a byte of the answer has come
         self.got_eof = False  # the application has closed its side
@@ -298,7 +299,10 @@ class Http1Upstream(Upstream):
         self.protocol = head.protocol and head.protocol.lower()
         super().open_stream(exchange, endpoint)
         self.withholding = False
-        if self.protocol or self.encoder.marks & EXPECTS:  # type: ignore[attr-defined]  # cast() costs 0.05 µs
+        marks: int = self.encoder.marks  # type: ignore[attr-defined]  # cast() costs 0.05 µs
+        if marks & LOGIN:
+            self.has_login = True
+        if self.protocol or marks & EXPECTS:
             self._withhold_body(exchange)
 
     def _withhold_body(self, exchange: Exchange) -> None:
@@ -391,7 +395,8 @@ class Http1Upstream(Upstream):
             idle_s = set_s or IDLE_S
         self.idle_until = until = (self.paused_at or self.last_read_at) + idle_s
         self.paused_at = 0.0
-        if self.keep_alive and not self.retired and not self.closing and until > self.outbox.now:
+        is_spent = self.has_login or self.retired or self.closing
+        if self.keep_alive and not is_spent and until > self.outbox.now:
             if until < self.timer_at:  # an earlier timer stays, and re-arms itself when it fires
                 self._set_idle_timer(until)
             self.endpoint.conns.insert(0, self)  # reuse the newest first, so that the others time out

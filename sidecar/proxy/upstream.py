@@ -325,6 +325,8 @@ class Upstream(Connection, asyncio.Protocol):
                 health.answered_at = self.outbox.now
             if head.status >= 400 or head.grpc_status > 0:
                 stream.headers_received = True
+                if head.status in (401, 407) and attempts.refuse_login(self, exchange, decoded):
+                    return
                 may_retry = plan.retry is not None or head.status == STALE.http_status
                 if may_retry and attempts.retry_on_error(self, stream, decoded, end):
                     return
