@@ -6,18 +6,49 @@ from pathlib import Path
 import structlog
 
 from weft.identity.tls import load_ca_file
-from weft.kernel import dialling, trust
+from weft.kernel import trust
 from weft.kernel.blocking import on_disk, on_disk_or
 from weft.kernel.errors import ConfigError
 
 from ..config.gateways import OutsideTls
 from ..config.snapshot import Address
-from ..proxy.dial import PlainDialer
-from ..proxy.mesh_tls import SHUTDOWN_S
-from ..proxy.socket_options import tune_socket
+from ..proxy.dial import PlainDialer, dial_tls
+from ..proxy.mesh_tls import ClientTls
 from ..proxy.upstream import Upstream
 
 log = structlog.get_logger(__name__)
+
+
+class ExternalTls(ClientTls):
+    """A server outside the mesh may speak TLS 1.2, and renegotiate to ask for a client's certificate."""
+
+    _waiting = b""  # plaintext that waits for the end of a renegotiation
+
+    def write(self, data: bytes) -> None:
+        if self.write_ended:
+            return
+        self._waiting += data
+        try:
+            self.session.write(self._waiting)
+            self._waiting = b""
+        except ssl.SSLWantReadError:
+            self.pause_writing()
+        except ssl.SSLError:
+            self.abort()
+        finally:
+            self._empty_buffers()
+        self.flush()
+
+    def data_received(self, data: bytes) -> None:
+        super().data_received(data)
+        if self._waiting:
+            self.write(b"")
+            if not self._waiting:
+                self.resume_writing()
+
+    def can_write_eof(self) -> bool:
+        """Returns False, because a server of TLS 1.2 drops its unsent answer at a close_notify."""
+        return False
 
 
 class TlsDialer(PlainDialer):
@@ -37,18 +68,10 @@ class TlsDialer(PlainDialer):
             self._log_once("failed to load CAFile, CertFile or KeyFile", error)
             raise OSError("the egress gateway failed to load its TLS files; see its log") from error
         try:
-            transport, _ = await dialling.create_connection(
-                lambda: upstream,
-                address.host,
-                address.port,
-                ssl=context,
-                server_hostname=self._tls.server_name or address.host,
-                ssl_shutdown_timeout=SHUTDOWN_S,
-            )
+            await dial_tls(address, ExternalTls(context, self._tls.server_name or address.host, upstream))
         except (ssl.SSLError, UnicodeError) as error:
             self._log_once("TLS to the service failed; check CAFile and SNI", error)
             raise ssl.SSLError(0, str(error)) from error
-        tune_socket(transport.get_extra_info("socket"), tls=True)
 
     async def _current_context(self) -> ssl.SSLContext:
         """Returns the TLS context for the configured files, or the last one loaded if their disk is slow."""

@@ -34,6 +34,21 @@ async def wait_for_backlog[Dialled](dial: Callable[[], Awaitable[Dialled]]) -> D
             await asyncio.sleep(FULL_BACKLOG_PAUSE_S)
 
 
+async def dial_tls(address: Address, layer: ClientTls) -> None:
+    """Connects, and waits for the handshake. Raises OSError."""
+    transport, _ = await dialling.create_connection(
+        lambda: cast(asyncio.Protocol, layer), address.host, address.port
+    )
+    tune_socket(transport.get_extra_info("socket"), tls=True)
+    try:
+        error = await layer.handshake
+    except asyncio.CancelledError:
+        transport.abort()
+        raise
+    if error is not None:
+        raise error
+
+
 class PlainDialer:
     """Dials this sidecar's application, on loopback or a Unix socket."""
 
@@ -64,17 +79,7 @@ class MtlsDialer:
         if self._tls().not_after <= self._clock.wall():
             upstream.connect_error = EXPIRED  # the peer will close after our handshake, without an alert
         layer = ClientTls(self._tls().client_for(self._port), upstream.sni or SERVER_NAME, upstream)
-        transport, _ = await dialling.create_connection(
-            lambda: cast(asyncio.Protocol, layer), address.host, address.port
-        )
-        tune_socket(transport.get_extra_info("socket"), tls=True)
-        try:
-            error = await layer.handshake
-        except asyncio.CancelledError:
-            transport.abort()
-            raise
-        if error is not None:
-            raise error
+        await dial_tls(address, layer)
 
     def verify_peer(self, transport: asyncio.BaseTransport) -> Peer | None:
         peer = verify_handshake(transport, self._tls(), self._clock.wall(), self._port)

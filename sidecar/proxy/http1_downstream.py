@@ -250,7 +250,8 @@ class Http1Downstream(Downstream):
         if ended:
             self.receiving = False
             return True
-        if self.dropped > DROPPED_BYTES_MAX or (self.got_eof and not payload):
+        # The response may still wait in `out`, which a close would drop.
+        if self.response_done and (self.dropped > DROPPED_BYTES_MAX or (self.got_eof and not payload)):
             self._lingering_close()
         return bool(payload)
 

@@ -132,6 +132,29 @@ class Http1Upstream(Upstream):
         self.outbox.flush()
         return not self.closing
 
+    def on_last_bytes(self, data: bytes, error: OSError) -> None:
+        """The rest of the response waits on the caller's stream, because this connection cannot hold it."""
+        stream = self.streams[self.sid]
+        stream.recv_window += OPEN_WINDOW
+        stream.credited += OPEN_WINDOW
+        if data:
+            self.data_received(data)
+        else:
+            self._process_input()
+        if (
+            self.streams
+            and self.headers_received
+            and self._is_end_of_response(cast(Exchange, stream.peer), error)
+        ):
+            self.got_eof = True
+            self._process_input()
+
+    def _is_end_of_response(self, exchange: Exchange, error: OSError) -> bool:
+        """Whether the break completes a response without a length. A server that closes with an unread body
+        sends a reset in place of its FIN. Linux reports EPIPE if a FIN came first."""
+        is_upload = self.chunked or exchange.block.content_length() > 0
+        return isinstance(error, BrokenPipeError) or (is_upload and exchange.http_status >= 400)
+
     # --- responses -----------------------------------------------------------------------------------
 
     def _process_input(self) -> None:

@@ -23,6 +23,7 @@ _KEEPALIVE = (  # detects a dead peer within two minutes
 )
 _NO_LINGER = struct.pack("ii", 1, 0)
 _DEFAULT_LINGER = struct.pack("ii", 0, 0)
+_READ_BYTES = 256 * 1024
 _SO_ORIGINAL_DST = 80  # linux/netfilter_ipv4.h
 _SOCKADDR_IN = struct.Struct("!2xH4s8x")
 
@@ -44,6 +45,18 @@ def unacked_bytes(transport: asyncio.BaseTransport | None) -> int:
         if tcp is not None:
             return int.from_bytes(fcntl.ioctl(tcp.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
     return 0
+
+
+def read_remaining(transport: asyncio.BaseTransport) -> bytes:
+    """Returns what the kernel had received when the connection broke. Call it in `connection_lost`.
+
+    The event loop reads nothing after a failed write, although the peer may have answered before its reset.
+    """
+    parts = []
+    with contextlib.suppress(OSError), transport.get_extra_info("socket").dup() as broken:
+        while part := broken.recv(_READ_BYTES):
+            parts.append(part)
+    return b"".join(parts)
 
 
 def send_quick_ack(transport: asyncio.BaseTransport) -> None:

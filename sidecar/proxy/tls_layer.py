@@ -9,6 +9,8 @@ import asyncio
 import ssl
 from typing import Any, Final, cast
 
+from .socket_options import read_remaining
+
 HANDSHAKE_S = 10.0  # the time limit of a client, from its connect to the end of its handshake
 RECORD_BYTES: Final = 16 * 1024  # the largest plaintext of a TLS record (RFC 8446, 5.1)
 
@@ -207,6 +209,13 @@ class TlsLayer:
 
     def get_write_buffer_size(self) -> int:
         return self.socket.get_write_buffer_size()
+
+    def decrypt_remaining(self) -> bytes:
+        """The plaintext of `read_remaining`."""
+        try:
+            return self._decrypt(read_remaining(self.socket))
+        except ssl.SSLError:
+            return b""
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return self.session if name == "ssl_object" else self.socket.get_extra_info(name, default)

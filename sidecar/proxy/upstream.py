@@ -34,6 +34,8 @@ from .exchange import Exchange, end_grpc_web, is_grpc_web, release_replay
 from .grpc_replies import end_health_watches
 from .peer_replies import attribute_error
 from .request_state import on_response_head, update_grpc_timeout
+from .socket_options import read_remaining
+from .tls_layer import TlsLayer
 
 if TYPE_CHECKING:
     from .endpoint import ConnectionGroup, Endpoint
@@ -116,10 +118,15 @@ class Upstream(Connection, asyncio.Protocol):
         self.outbox.flush()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.closing = True
-        self.transport = None
         self.retired = True
         self.stream_limit = 0
+        if isinstance(error, OSError) and self.streams and not self.closing:
+            aio = cast(asyncio.Transport, self.transport)
+            self.on_last_bytes(
+                aio.decrypt_remaining() if isinstance(aio, TlsLayer) else read_remaining(aio), error
+            )
+        self.closing = True
+        self.transport = None
         if not self.ready.done():
             self.ready.set_exception(Unavailable(self.connect_error))
             self.ready.exception()  # marks the exception as retrieved
@@ -128,6 +135,11 @@ class Upstream(Connection, asyncio.Protocol):
         self.out.clear()
         self.pool.connector.on_connection_lost(self)
         self.outbox.flush()
+
+    def on_last_bytes(self, data: bytes, error: OSError) -> None:
+        """Handles what had arrived before the connection broke, such as the refusal of an upload."""
+        self.data_received(data)
+        self.parse_remaining()
 
     def _on_stream_lost(self, stream: Stream) -> None:
         """Handles a stream whose connection broke. A complete response is still delivered."""
