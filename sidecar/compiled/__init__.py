@@ -17,7 +17,7 @@ PLAIN_VARIABLE = "WEFT_PLAIN"
 TWIN = "sidecar.h2.octets"  # this module is compiled from its own .pyx file instead of its .py
 _BY_PACKAGE = {
     "h2": "octets primitives block codec fields placement table decoder encoder varying "
-    "abuse outbox stream windows flow connection",
+    "abuse outbox grpc_messages stream windows flow connection",
     "http1": "message shared_heads decoder encoder reader",
     "policy": "timeouts hashing hedging split tokens verdicts score instance_health",
     "telemetry": "stats",

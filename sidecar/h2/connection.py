@@ -353,6 +353,8 @@ class Connection:
         peer.window -= passed
         peer_conn.window -= passed
         peer_conn.send_frame(DATA, end, peer.sid, payload)
+        if peer.boundaries is not None:
+            peer.boundaries.feed(payload)
         if end:
             state = stream.state = stream.state | RECV_DONE
             peer.state |= SENT_DONE
@@ -523,6 +525,8 @@ class Connection:
         stream.parked_bytes -= size
         self.outbox.buffered -= size
         self.send_frame(DATA, end, stream.sid, payload)
+        if stream.boundaries is not None:
+            stream.boundaries.feed(payload)
         return_credit(stream.peer, size)
         return size
 

@@ -24,6 +24,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from .grpc_messages import Boundaries
 from .settings import STREAM_WINDOW_BYTES
 
 if TYPE_CHECKING:
@@ -53,11 +54,12 @@ class Buffer(Protocol):
 class Stream:
     # Slots save 0.2 µs per request, and keep the attributes close together in memory.
     __slots__ = (
-        "body_left", "buffer", "conn", "credited", "headers_received", "last_data_at", "parked",
+        "body_left", "boundaries", "buffer", "conn", "credited", "headers_received", "last_data_at", "parked",
         "parked_bytes", "peer", "precredited", "recv_window", "replay", "replay_bytes", "sid", "state",
         "transcode", "unacked_bytes", "window",
     )  # fmt: skip
 
+    boundaries: Boundaries | None  # of the messages that we have sent; only if the receiver needs it
     buffer: Buffer | None  # only on the caller's stream; it serves both directions
     conn: Connection
     peer: Stream
@@ -78,6 +80,7 @@ class Stream:
         self.parked = None  # frames that wait to be written; unless it is None, new frames must queue too
         self.replay = None  # the DATA received so far, while a retry is possible
         self.transcode = None
+        self.boundaries = None
         self.buffer = None
         self.replay_bytes = 0
         self.precredited = 0  # bytes that a retry sends again, and that were credited already

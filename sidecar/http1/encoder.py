@@ -52,8 +52,8 @@ class _Lines:
 
     def __init__(self, fields: tuple[Field, ...], encoded: bytes) -> None:
         self.fields = fields
-        self.marks: int = encoded[0] | (LOGIN if has_login(fields) else 0)
-        before, version, after = encoded[1:].partition(b" HTTP/1.1\r\n")
+        before, version, after = encoded[1:].partition(b" HTTP/1.1\r\n")  # only a request has that
+        self.marks: int = encoded[0] | (LOGIN if version and has_login(fields) else 0)
         self.before: bytes = before
         self.after: bytes = version + after
 

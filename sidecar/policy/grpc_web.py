@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from ..h2.block import Field, Head
+from ..h2.grpc_messages import Boundaries
 from .header_edits import without_names
 
 GRPC = b"application/grpc"
@@ -18,7 +19,6 @@ PIECES_MAX = 2048  # padded pieces of base64 in one frame; a frame full of empty
 _TEXT = GRPC + b"-web-text"
 _TYPE = re.compile(rb"application/grpc-web(-text)?(\+[a-z0-9.-]{1,64})? *(;.*)?")
 _AFTER_PADDING = re.compile(rb"(?<==)(?=[^=])")
-_PREFIX_BYTES = 5  # a message's flags and length
 _TRAILERS = b"\x80"
 
 
@@ -69,20 +69,19 @@ class ResponseEncoder:
 
     def __init__(self, dialect: Dialect) -> None:
         self.dialect = dialect
-        self._prefix = b""
-        self._left = 0  # bytes of the current message
+        self._boundaries = Boundaries()
         self._rest = b""  # bytes that fill no group of base64 yet
 
     @property
     def is_between_messages(self) -> bool:
-        return not (self._prefix or self._left)
+        return not self._boundaries.is_within_message()
 
     def encode(self, payload: bytes, end: int) -> bytes:
         """Returns the next piece of the response body: as base64 for gRPC-Web text, and else unchanged.
 
         Base64 is padded only at the end of a message, where some clients expect it and must not wait.
         """
-        border = self._track_boundaries(payload)
+        border = self._boundaries.feed(payload)
         if not self.dialect.takes_text:
             return payload
         done, begun = (
@@ -95,20 +94,3 @@ class ResponseEncoder:
     def encode_trailers(self, fields: Iterable[Field]) -> bytes:
         lines = b"".join([b"%b:%b\r\n" % (name, value) for name, value in fields])
         return self.encode(_TRAILERS + len(lines).to_bytes(4, "big") + lines, 1)
-
-    def _track_boundaries(self, payload: bytes) -> int:
-        """Returns where the last message ends in `payload`, or 0."""
-        at = 0
-        border = 0
-        while at < len(payload):
-            taken = min(len(payload) - at, self._left or _PREFIX_BYTES - len(self._prefix))
-            if self._left:
-                self._left -= taken
-            else:
-                self._prefix += payload[at : at + taken]
-                if len(self._prefix) == _PREFIX_BYTES:
-                    self._prefix, self._left = b"", int.from_bytes(self._prefix[1:], "big")
-            at += taken
-            if self.is_between_messages:
-                border = at
-        return border

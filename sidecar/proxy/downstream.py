@@ -19,6 +19,7 @@ from ..h2.encoder import Encoder
 from ..h2.errors import ConnectionFault, ErrorCode, HeaderListTooLarge, StreamFault
 from ..h2.flow import drop_parked, park_frame, send_parked
 from ..h2.frames import HEADERS
+from ..h2.grpc_messages import Boundaries
 from ..h2.outbox import Outbox
 from ..h2.settings import STREAM_WINDOW_BYTES
 from ..h2.stream import CLOSED, CLOSED_STREAM, RECV_DONE, Stream
@@ -27,7 +28,7 @@ from ..policy.instance_health import InstanceHealth
 from ..policy.local_replies import INTERNAL, LOCAL_REPLIES, RESOURCE_EXHAUSTED, LocalReply
 from ..policy.normalize import without_fields
 from ..telemetry.stats import OUTCOME
-from . import abnormal_completion
+from . import abnormal_completion, grpc_go
 from .cuts import report_cut
 from .exchange import Exchange, Plan, cancel_upstream, count_call, get_details, release_replay, reset_caller
 from .http1_half_closed import has_gone
@@ -81,7 +82,7 @@ class Downstream(Connection, asyncio.Protocol):
 
     __slots__ = (
         "aio", "allows_connect", "delay_resume", "drain_s", "draining", "final_sid", "header_list_max",
-        "large_heads", "manager", "peak_streams", "present_until", "tls_peer", "verdict",
+        "is_grpc_go", "large_heads", "manager", "peak_streams", "present_until", "tls_peer", "verdict",
     )  # fmt: skip
 
     is_client = False
@@ -94,6 +95,7 @@ class Downstream(Connection, asyncio.Protocol):
         self.allows_connect = False  # whether plain CONNECT is allowed
         self.verdict: Verdict | None = None  # the intentions' verdict on the caller, in `manager.epoch`
         self.tls_peer: Peer | None = None  # the caller's verified identity; None on loopback
+        self.is_grpc_go = False  # the client is that library, by its first request
         self.draining = NOT_DRAINING
         self.final_sid = frames.STREAM_ID_MAX
         self.drain_s = 0
@@ -169,6 +171,8 @@ class Downstream(Connection, asyncio.Protocol):
         except StreamFault as fault:
             self._refuse_headers(sid, end, fault)
             return
+        if sid == 1:
+            self.is_grpc_go = not self.peer_is_sidecar and grpc_go.has_sent(decoded)
         self.on_request(sid, decoded, end)
 
     def on_request(self, sid: int, decoded: Block, end: int) -> None:
@@ -188,6 +192,8 @@ class Downstream(Connection, asyncio.Protocol):
             manager.plan_request(self, head)
         plan: Plan = head.plan  # type: ignore[assignment]  # a slot of ours; cast() costs 0.05 µs
         exchange = Exchange(self, sid, self.stream_window, plan, decoded, self.outbox.now)
+        if self.is_grpc_go and plan.grpc:
+            exchange.boundaries = Boundaries()
         observer = manager.observer
         if observer is not None:
             observer(exchange)

@@ -35,6 +35,7 @@ from ..policy.results import Result
 from ..policy.retry import RetryBudget
 from ..policy.trace_context import SpanIds
 from ..telemetry.stats import PathStats, PoolSeries, Series
+from . import grpc_go
 
 if TYPE_CHECKING:
     from .downstream import Downstream
@@ -195,6 +196,7 @@ class Exchange(Stream):
         self.parked = None
         self.replay = []
         self.transcode = None
+        self.boundaries = None
         self.buffer = None
         self.replay_bytes = 0
         self.precredited = 0
@@ -307,15 +309,22 @@ def reply_locally(exchange: Exchange, reply: LocalReply, message: str = "", *, s
     if reply.reset_code != NOT_RESET and not exchange.responded:
         exchange.conn.reset_stream(exchange, reply.reset_code)
     elif fields := _local_reply_fields(exchange, reply, message):
-        write_local_head(exchange, fields, frames.END_STREAM)
-        exchange.state |= SENT_DONE
-        if exchange.state == CLOSED:
-            exchange.conn.on_stream_closed(exchange)
-        else:  # stop the upload without an error (RFC 9113 section 8.1)
-            exchange.conn.reset_stream(exchange, ErrorCode.NO_ERROR)
+        end_with_fields(exchange, fields)
     else:
         code = DENIAL_CODE if reply.reason == DENIED.reason else ErrorCode.INTERNAL_ERROR
         reset_caller(exchange, code, reply.grpc_status)
+
+
+def end_with_fields(exchange: Exchange, fields: tuple[Field, ...]) -> None:
+    """Ends the exchange with the head or the trailers of a local reply. Nothing may be parked on it."""
+    if grpc_go.end_within_message(exchange, fields):
+        return
+    write_local_head(exchange, fields, frames.END_STREAM)
+    exchange.state |= SENT_DONE
+    if exchange.state == CLOSED:
+        exchange.conn.on_stream_closed(exchange)
+    else:  # stop the upload without an error (RFC 9113 section 8.1)
+        exchange.conn.reset_stream(exchange, ErrorCode.NO_ERROR)
 
 
 def write_local_head(exchange: Exchange, fields: tuple[Field, ...], end: int) -> None:

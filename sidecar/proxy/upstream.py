@@ -28,9 +28,9 @@ from ..policy.instance_health import REPORT_S, InstanceHealth
 from ..policy.local_replies import DEADLINE_EXCEEDED, STALE
 from ..policy.response_filter import all_fields
 from ..policy.results import Verdict
-from . import attempts, evidence, reports
+from . import attempts, evidence, grpc_go, reports
 from .cuts import report_cut
-from .exchange import Exchange, end_grpc_web, is_grpc_web, release_replay
+from .exchange import Exchange, end_grpc_web, end_with_fields, is_grpc_web, release_replay
 from .grpc_replies import end_health_watches
 from .peer_replies import attribute_error
 from .request_state import on_response_head, update_grpc_timeout
@@ -311,6 +311,9 @@ class Upstream(Connection, asyncio.Protocol):
             exchange.grpc_status = head.grpc_status
             if head.grpc_status > 0:
                 decoded = attribute_error(exchange, decoded, self.tls_peer is not None)
+                if exchange.reason and grpc_go.is_concerned(exchange):
+                    self._pass_on_local_reply(stream, all_fields(head.fields, decoded.extra))
+                    return
             elif head.grpc_status == 0:
                 self._sample_latency(exchange)
             if exchange.response_filter is not None and is_grpc_web(exchange):
@@ -393,6 +396,16 @@ class Upstream(Connection, asyncio.Protocol):
             park_frame(exchange, HEADERS, decoded, end)
             if stream.state == CLOSED:
                 self.on_stream_closed(stream)
+
+    def _pass_on_local_reply(self, stream: Stream, trailers: tuple[Field, ...]) -> None:
+        """Ends a call as if we had cut it ourselves, since the called sidecar may have cut a message."""
+        exchange = cast(Exchange, stream.peer)
+        if stream.state & SENT_DONE:
+            self._close_without_reset(stream)
+        else:
+            self.reset_stream(stream, ErrorCode.CANCEL)
+        drop_parked(exchange, self.outbox)
+        end_with_fields(exchange, trailers)
 
     def _sample_latency(self, exchange: Exchange) -> None:
         pool = self.pool

@@ -42,7 +42,7 @@ async def _reset(transport, upstream):
 
 @contextlib.asynccontextmanager
 async def _refused_upload(answer, *, protocol=Protocol.HTTP, request=POST, keys=None, has_fin=False):
-    """Yields the caller's reader. With `keys`, the application is called with TLS, as at an egress gateway."""
+    """Yields the caller's reader. With `keys`, the application speaks TLS, as behind an egress gateway."""
     accepted = asyncio.Queue()
 
     async def lends(reader, writer):
