@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import fcntl
 import re
 import socket
 import ssl
@@ -15,7 +16,7 @@ from sidecar.gateways.external_dialer import TlsDialer
 from sidecar.policy.local_replies import Response
 from sidecar.proxy.exchange import respond
 from sidecar.proxy.http1_downstream import DROPPED_BYTES_MAX
-from sidecar.proxy.socket_options import reset_at_close, send_quick_ack, unacked_bytes
+from sidecar.proxy.socket_options import reset_at_close
 from tests.support.data_plane.http1 import calling, pair, raw_app
 from tests.support.identity.key_server import KeyServer
 from tests.support.waiting import until
@@ -24,16 +25,17 @@ POST = b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 5000000\r\n\r\n"
 REFUSED = b"HTTP/1.1 401 Unauthorized\r\n"
 SHORT = REFUSED + b"content-length: 2\r\n\r\nno"
 LONG_BYTES = 150_000  # several windows
+SIOCOUTQNSD = 0x894B  # linux/sockios.h: the bytes that a socket has not sent yet
 
 
 async def _reset(transport, upstream):
     """Closes `transport` as with an unread body. `upstream`, its other end, notices only by a write."""
 
-    def has_arrived():
-        send_quick_ack(upstream.transport)
-        return not (transport.get_write_buffer_size() or unacked_bytes(transport))
+    def is_sent():
+        unsent = fcntl.ioctl(transport.get_extra_info("socket").fileno(), SIOCOUTQNSD, bytes(4))
+        return not (transport.get_write_buffer_size() or any(unsent))
 
-    await until(has_arrived, "the answer arrives")
+    await until(is_sent, "the answer is sent")
     reset_at_close(transport)
     transport.abort()
     ours = upstream.transport.get_extra_info("socket")
