@@ -18,6 +18,7 @@ from ca.provider import FileKey, private_pem
 from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, WeftError
 from weft.kernel.files import read_private, write_private
+from weft.kernel.presence import exists
 from weft.kernel.saver import saver_of
 from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.protocol.node_names import to_node_name
@@ -94,7 +95,7 @@ class MembershipFiles:
     def load(self, node: str) -> Membership | None:
         """Returns the stored membership of `node`, or None before the first join. An empty `node` matches any
         node. Raises MembershipDamaged."""
-        if not self._path.exists():
+        if not exists(self._path):
             return None
         try:
             fields = orjson.loads(read_private(self._path, "membership"))

@@ -16,6 +16,7 @@ from google.protobuf.message import DecodeError
 
 from weft.kernel.clock import utc_now
 from weft.kernel.errors import DataDirProblem, WeftError
+from weft.kernel.presence import exists
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..catalog.apply import apply
@@ -79,7 +80,7 @@ def recover(data_dir: Path, entropy: Callable[[int], bytes]) -> LogEnd:
 def _open_store(data_dir: Path) -> Iterator[ServerStore]:
     """Opens a stopped server's store. Raises DataDirProblem, for example if the server still runs."""
     try:
-        is_of_server = (data_dir / "SERVER").exists()
+        is_of_server = exists(data_dir / "SERVER")
         has_log = any((data_dir / "log").glob("*"))
     except OSError as error:
         raise DataDirProblem(f"data directory {data_dir}: {error.strerror}; run this as root") from error

@@ -19,6 +19,7 @@ import structlog
 
 from weft.kernel.errors import ConfigError, DataDirProblem, Unavailable, UsageError, WeftError
 from weft.kernel.files import read_private
+from weft.kernel.presence import exists
 from weft.kernel.saver import saver_of
 from weft.kernel.text import YAML_SUFFIXES, decode
 
@@ -287,7 +288,7 @@ def _load_ids(file: Path | None) -> Ids:
 
     Returns no ids if `file` is None or missing. Raises DataDirProblem if it is damaged.
     """
-    if file is None or not file.exists():
+    if file is None or not exists(file):
         return Ids()
     try:
         document = orjson.loads(read_private(file, "definition", FILE_BYTES_MAX * 8))

@@ -19,6 +19,7 @@ from typing import Self
 
 from weft.kernel.errors import DataDirProblem
 from weft.kernel.files import write_private
+from weft.kernel.presence import exists
 
 FORMAT = "weft data 2"
 START_EMPTY = (
@@ -53,7 +54,7 @@ class DataDir:
 
     @classmethod
     def _open(cls, path: Path) -> Self:
-        if not path.exists():
+        if not exists(path):
             path.mkdir(mode=0o700, parents=True)
         check_permissions(path)
         _check_content(path)
@@ -72,7 +73,7 @@ class DataDir:
     def _set_up(self) -> None:
         self.log.mkdir(mode=0o700, exist_ok=True)
         marker = self.path / _FORMAT_FILE
-        if not marker.exists():
+        if not exists(marker):
             write_private(marker, f"{FORMAT}\n".encode())
 
     def close(self) -> None:
@@ -107,7 +108,7 @@ def check_permissions(path: Path) -> None:
 
 def _check_content(path: Path) -> None:
     marker = path / _FORMAT_FILE
-    if marker.exists():
+    if exists(marker):
         with marker.open("rb") as file:
             version = file.read(_FORMAT_BYTES_MAX).decode("utf-8", "replace").strip()
         if version != FORMAT:

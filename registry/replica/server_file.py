@@ -12,6 +12,7 @@ from pathlib import Path
 
 from weft.kernel.errors import DataDirProblem
 from weft.kernel.files import write_private
+from weft.kernel.presence import exists
 
 from ..raft.config import ID_BYTES_MAX
 from .data_dir import START_EMPTY
@@ -47,7 +48,7 @@ def derive_cluster_id(server_ids: Iterable[str]) -> str:
 def load(directory: Path) -> ServerFile | None:
     """Reads the SERVER file. Returns None if it does not exist yet. Raises DataDirProblem, OSError."""
     path = directory / _FILE
-    if not path.exists():
+    if not exists(path):
         return None
     try:
         with path.open("rb") as file:

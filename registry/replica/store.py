@@ -6,6 +6,7 @@ from pathlib import Path
 
 from weft.kernel.errors import DataDirProblem, EnvironmentProblem
 from weft.kernel.files import write_private
+from weft.kernel.presence import exists
 
 from ..errors import LogCorrupt
 from ..raft.messages import SnapshotMeta
@@ -124,7 +125,7 @@ class ServerStore:
     @property
     def has_diverged(self) -> bool:
         """Whether `mark_diverged` was called. A recovery voids the mark, as it changes the cluster's id."""
-        if self._directory is None or not (mark := self._directory.path / _DIVERGED).exists():
+        if self._directory is None or not exists(mark := self._directory.path / _DIVERGED):
             return False
         return _translate_errors(self._directory.path, mark.read_bytes) == self.cluster_id.encode()
 
