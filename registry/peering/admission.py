@@ -25,7 +25,7 @@ def digest(data: bytes) -> bytes:
 
 
 def supported_versions() -> pb.Versions:
-    return pb.Versions(weft=__version__)
+    return pb.Versions(oldest=1, newest=1, weft=__version__)
 
 
 def check_version(peer: str, version: str) -> None:

@@ -19,7 +19,7 @@ import sys, msgspec
 from registry.backup.subsets import subset_of
 from registry.catalog import snapshot
 for head, *records in msgspec.msgpack.decode(sys.stdin.buffer.read()):
-    subsets = [subset_of(record, snapshot.COLUMNS, lambda _: True) for record in records]
+    subsets = [subset_of(record) for record in records]
     snapshot.decode([head, *(record for subset in subsets for record in subset.records)])
 """
 # Prints each column with the fields of the values that are nested in it.

@@ -26,7 +26,7 @@ from weft.pb.catalog.v1 import peering_pb2 as weft_dot_catalog_dot_v1_dot_peerin
 from weft.pb.catalog.v1 import state_pb2 as weft_dot_catalog_dot_v1_dot_state__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dweft/peering/v1/peering.proto\x12\x0fweft.peering.v1\x1a\x1dweft/catalog/v1/peering.proto\x1a\x1bweft/catalog/v1/state.proto\"$\n\x08Versions\x12\x0c\n\x04weft\x18\x03 \x01(\tJ\x04\x08\x01\x10\x02J\x04\x08\x02\x10\x03\"\xef\x01\n\x10\x45stablishRequest\x12+\n\x08versions\x18\x01 \x01(\x0b\x32\x19.weft.peering.v1.Versions\x12\x12\n\npeering_id\x18\x02 \x01(\t\x12\x14\n\x0ctoken_secret\x18\x03 \x01(\t\x12\x15\n\rstream_secret\x18\x04 \x01(\t\x12\x12\n\ndialler_id\x18\x05 \x01(\t\x12)\n\x07\x63luster\x18\x06 \x01(\x0b\x32\x18.weft.catalog.v1.Cluster\x12\x0f\n\x07time_ms\x18\x07 \x01(\x03\x12\x1d\n\x15\x65xpected_trust_domain\x18\x08 \x01(\t\"\x13\n\x11\x45stablishResponse\"\xbc\x02\n\x05\x46rame\x12%\n\x04open\x18\x01 \x01(\x0b\x32\x15.weft.peering.v1.OpenH\x00\x12)\n\x06opened\x18\x02 \x01(\x0b\x32\x17.weft.peering.v1.OpenedH\x00\x12/\n\tinventory\x18\x03 \x01(\x0b\x32\x1a.weft.peering.v1.InventoryH\x00\x12)\n\x06update\x18\x04 \x01(\x0b\x32\x17.weft.peering.v1.UpdateH\x00\x12#\n\x03\x61\x63k\x18\x05 \x01(\x0b\x32\x14.weft.peering.v1.AckH\x00\x12/\n\theartbeat\x18\x06 \x01(\x0b\x32\x1a.weft.peering.v1.HeartbeatH\x00\x12\'\n\x05\x63lose\x18\x07 \x01(\x0b\x32\x16.weft.peering.v1.CloseH\x00\x42\x06\n\x04\x62ody\"\x93\x01\n\x04Open\x12+\n\x08versions\x18\x01 \x01(\x0b\x32\x19.weft.peering.v1.Versions\x12\x12\n\npeering_id\x18\x02 \x01(\t\x12\x15\n\rstream_secret\x18\x03 \x01(\t\x12\x13\n\x0b\x63onnections\x18\x04 \x01(\x04\x12\r\n\x05\x65poch\x18\x05 \x01(\t\x12\x0f\n\x07\x64\x65leted\x18\x06 \x01(\x08\"D\n\x06Opened\x12+\n\x08versions\x18\x01 \x01(\x0b\x32\x19.weft.peering.v1.Versions\x12\r\n\x05\x65poch\x18\x02 \x01(\t\"\x94\x02\n\tInventory\x12:\n\x08services\x18\x01 \x03(\x0b\x32(.weft.peering.v1.Inventory.ServicesEntry\x12\r\n\x05trust\x18\x02 \x01(\x0c\x12\x10\n\x08gateways\x18\x03 \x01(\x0c\x12\x15\n\raccepts_roles\x18\x05 \x01(\x08\x12\x30\n\x03\x61\x63l\x18\x06 \x03(\x0b\x32#.weft.peering.v1.Inventory.AclEntry\x1a/\n\rServicesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x1a*\n\x08\x41\x63lEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01J\x04\x08\x04\x10\x05\"\xa0\x02\n\x06Update\x12\x37\n\x08services\x18\x01 \x03(\x0b\x32%.weft.peering.v1.Update.ServicesEntry\x12\x0f\n\x07removed\x18\x02 \x03(\t\x12\x12\n\x05trust\x18\x03 \x01(\x0cH\x00\x88\x01\x01\x12\x15\n\x08gateways\x18\x04 \x01(\x0cH\x01\x88\x01\x01\x12-\n\x03\x61\x63l\x18\x05 \x03(\x0b\x32 .weft.peering.v1.Update.AclEntry\x1a/\n\rServicesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x1a*\n\x08\x41\x63lEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x42\x08\n\x06_trustB\x0b\n\t_gateways\"i\n\x03\x41\x63k\x12\x32\n\x07refused\x18\x01 \x03(\x0b\x32!.weft.peering.v1.Ack.RefusedEntry\x1a.\n\x0cRefusedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xc3\x01\n\tHeartbeat\x12\x0f\n\x07ping_us\x18\x01 \x01(\x04\x12\x0f\n\x07\x65\x63ho_us\x18\x02 \x01(\x04\x12\x0f\n\x07held_us\x18\x03 \x01(\x04\x12\x13\n\x06lag_us\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x0f\n\x07waiting\x18\x05 \x01(\r\x12\x0f\n\x07time_ms\x18\x06 \x01(\x03\x12\x12\n\nheld_roots\x18\x07 \x03(\x0c\x12-\n\x07servers\x18\x08 \x01(\x0b\x32\x1c.weft.catalog.v1.PeerServersB\t\n\x07_lag_us\"\x97\x01\n\x05\x43lose\x12)\n\x04\x63ode\x18\x01 \x01(\x0e\x32\x1b.weft.peering.v1.Close.Code\x12\x0e\n\x06reason\x18\x02 \x01(\t\"S\n\x04\x43ode\x12\x14\n\x10\x43ODE_UNSPECIFIED\x10\x00\x12\x10\n\x0c\x43ODE_DELETED\x10\x01\x12\r\n\tCODE_COPY\x10\x02\x12\x14\n\x10\x43ODE_CHANGE_OVER\x10\x03\x32\x9d\x01\n\x07Peering\x12R\n\tEstablish\x12!.weft.peering.v1.EstablishRequest\x1a\".weft.peering.v1.EstablishResponse\x12>\n\x08\x45xchange\x12\x16.weft.peering.v1.Frame\x1a\x16.weft.peering.v1.Frame(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dweft/peering/v1/peering.proto\x12\x0fweft.peering.v1\x1a\x1dweft/catalog/v1/peering.proto\x1a\x1bweft/catalog/v1/state.proto\"8\n\x08Versions\x12\x0e\n\x06oldest\x18\x01 \x01(\r\x12\x0e\n\x06newest\x18\x02 \x01(\r\x12\x0c\n\x04weft\x18\x03 \x01(\t\"\xef\x01\n\x10\x45stablishRequest\x12+\n\x08versions\x18\x01 \x01(\x0b\x32\x19.weft.peering.v1.Versions\x12\x12\n\npeering_id\x18\x02 \x01(\t\x12\x14\n\x0ctoken_secret\x18\x03 \x01(\t\x12\x15\n\rstream_secret\x18\x04 \x01(\t\x12\x12\n\ndialler_id\x18\x05 \x01(\t\x12)\n\x07\x63luster\x18\x06 \x01(\x0b\x32\x18.weft.catalog.v1.Cluster\x12\x0f\n\x07time_ms\x18\x07 \x01(\x03\x12\x1d\n\x15\x65xpected_trust_domain\x18\x08 \x01(\t\"\x13\n\x11\x45stablishResponse\"\xbc\x02\n\x05\x46rame\x12%\n\x04open\x18\x01 \x01(\x0b\x32\x15.weft.peering.v1.OpenH\x00\x12)\n\x06opened\x18\x02 \x01(\x0b\x32\x17.weft.peering.v1.OpenedH\x00\x12/\n\tinventory\x18\x03 \x01(\x0b\x32\x1a.weft.peering.v1.InventoryH\x00\x12)\n\x06update\x18\x04 \x01(\x0b\x32\x17.weft.peering.v1.UpdateH\x00\x12#\n\x03\x61\x63k\x18\x05 \x01(\x0b\x32\x14.weft.peering.v1.AckH\x00\x12/\n\theartbeat\x18\x06 \x01(\x0b\x32\x1a.weft.peering.v1.HeartbeatH\x00\x12\'\n\x05\x63lose\x18\x07 \x01(\x0b\x32\x16.weft.peering.v1.CloseH\x00\x42\x06\n\x04\x62ody\"\x93\x01\n\x04Open\x12+\n\x08versions\x18\x01 \x01(\x0b\x32\x19.weft.peering.v1.Versions\x12\x12\n\npeering_id\x18\x02 \x01(\t\x12\x15\n\rstream_secret\x18\x03 \x01(\t\x12\x13\n\x0b\x63onnections\x18\x04 \x01(\x04\x12\r\n\x05\x65poch\x18\x05 \x01(\t\x12\x0f\n\x07\x64\x65leted\x18\x06 \x01(\x08\"D\n\x06Opened\x12+\n\x08versions\x18\x01 \x01(\x0b\x32\x19.weft.peering.v1.Versions\x12\r\n\x05\x65poch\x18\x02 \x01(\t\"\x94\x02\n\tInventory\x12:\n\x08services\x18\x01 \x03(\x0b\x32(.weft.peering.v1.Inventory.ServicesEntry\x12\r\n\x05trust\x18\x02 \x01(\x0c\x12\x10\n\x08gateways\x18\x03 \x01(\x0c\x12\x15\n\raccepts_roles\x18\x05 \x01(\x08\x12\x30\n\x03\x61\x63l\x18\x06 \x03(\x0b\x32#.weft.peering.v1.Inventory.AclEntry\x1a/\n\rServicesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x1a*\n\x08\x41\x63lEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01J\x04\x08\x04\x10\x05\"\xa0\x02\n\x06Update\x12\x37\n\x08services\x18\x01 \x03(\x0b\x32%.weft.peering.v1.Update.ServicesEntry\x12\x0f\n\x07removed\x18\x02 \x03(\t\x12\x12\n\x05trust\x18\x03 \x01(\x0cH\x00\x88\x01\x01\x12\x15\n\x08gateways\x18\x04 \x01(\x0cH\x01\x88\x01\x01\x12-\n\x03\x61\x63l\x18\x05 \x03(\x0b\x32 .weft.peering.v1.Update.AclEntry\x1a/\n\rServicesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x1a*\n\x08\x41\x63lEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x42\x08\n\x06_trustB\x0b\n\t_gateways\"i\n\x03\x41\x63k\x12\x32\n\x07refused\x18\x01 \x03(\x0b\x32!.weft.peering.v1.Ack.RefusedEntry\x1a.\n\x0cRefusedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xc3\x01\n\tHeartbeat\x12\x0f\n\x07ping_us\x18\x01 \x01(\x04\x12\x0f\n\x07\x65\x63ho_us\x18\x02 \x01(\x04\x12\x0f\n\x07held_us\x18\x03 \x01(\x04\x12\x13\n\x06lag_us\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x0f\n\x07waiting\x18\x05 \x01(\r\x12\x0f\n\x07time_ms\x18\x06 \x01(\x03\x12\x12\n\nheld_roots\x18\x07 \x03(\x0c\x12-\n\x07servers\x18\x08 \x01(\x0b\x32\x1c.weft.catalog.v1.PeerServersB\t\n\x07_lag_us\"\x97\x01\n\x05\x43lose\x12)\n\x04\x63ode\x18\x01 \x01(\x0e\x32\x1b.weft.peering.v1.Close.Code\x12\x0e\n\x06reason\x18\x02 \x01(\t\"S\n\x04\x43ode\x12\x14\n\x10\x43ODE_UNSPECIFIED\x10\x00\x12\x10\n\x0c\x43ODE_DELETED\x10\x01\x12\r\n\tCODE_COPY\x10\x02\x12\x14\n\x10\x43ODE_CHANGE_OVER\x10\x03\x32\x9d\x01\n\x07Peering\x12R\n\tEstablish\x12!.weft.peering.v1.EstablishRequest\x1a\".weft.peering.v1.EstablishResponse\x12>\n\x08\x45xchange\x12\x16.weft.peering.v1.Frame\x1a\x16.weft.peering.v1.Frame(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -44,39 +44,39 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ACK_REFUSEDENTRY']._loaded_options = None
   _globals['_ACK_REFUSEDENTRY']._serialized_options = b'8\001'
   _globals['_VERSIONS']._serialized_start=110
-  _globals['_VERSIONS']._serialized_end=146
-  _globals['_ESTABLISHREQUEST']._serialized_start=149
-  _globals['_ESTABLISHREQUEST']._serialized_end=388
-  _globals['_ESTABLISHRESPONSE']._serialized_start=390
-  _globals['_ESTABLISHRESPONSE']._serialized_end=409
-  _globals['_FRAME']._serialized_start=412
-  _globals['_FRAME']._serialized_end=728
-  _globals['_OPEN']._serialized_start=731
-  _globals['_OPEN']._serialized_end=878
-  _globals['_OPENED']._serialized_start=880
-  _globals['_OPENED']._serialized_end=948
-  _globals['_INVENTORY']._serialized_start=951
-  _globals['_INVENTORY']._serialized_end=1227
-  _globals['_INVENTORY_SERVICESENTRY']._serialized_start=1130
-  _globals['_INVENTORY_SERVICESENTRY']._serialized_end=1177
-  _globals['_INVENTORY_ACLENTRY']._serialized_start=1179
-  _globals['_INVENTORY_ACLENTRY']._serialized_end=1221
-  _globals['_UPDATE']._serialized_start=1230
-  _globals['_UPDATE']._serialized_end=1518
-  _globals['_UPDATE_SERVICESENTRY']._serialized_start=1130
-  _globals['_UPDATE_SERVICESENTRY']._serialized_end=1177
-  _globals['_UPDATE_ACLENTRY']._serialized_start=1179
-  _globals['_UPDATE_ACLENTRY']._serialized_end=1221
-  _globals['_ACK']._serialized_start=1520
-  _globals['_ACK']._serialized_end=1625
-  _globals['_ACK_REFUSEDENTRY']._serialized_start=1579
-  _globals['_ACK_REFUSEDENTRY']._serialized_end=1625
-  _globals['_HEARTBEAT']._serialized_start=1628
-  _globals['_HEARTBEAT']._serialized_end=1823
-  _globals['_CLOSE']._serialized_start=1826
-  _globals['_CLOSE']._serialized_end=1977
-  _globals['_CLOSE_CODE']._serialized_start=1894
-  _globals['_CLOSE_CODE']._serialized_end=1977
-  _globals['_PEERING']._serialized_start=1980
-  _globals['_PEERING']._serialized_end=2137
+  _globals['_VERSIONS']._serialized_end=166
+  _globals['_ESTABLISHREQUEST']._serialized_start=169
+  _globals['_ESTABLISHREQUEST']._serialized_end=408
+  _globals['_ESTABLISHRESPONSE']._serialized_start=410
+  _globals['_ESTABLISHRESPONSE']._serialized_end=429
+  _globals['_FRAME']._serialized_start=432
+  _globals['_FRAME']._serialized_end=748
+  _globals['_OPEN']._serialized_start=751
+  _globals['_OPEN']._serialized_end=898
+  _globals['_OPENED']._serialized_start=900
+  _globals['_OPENED']._serialized_end=968
+  _globals['_INVENTORY']._serialized_start=971
+  _globals['_INVENTORY']._serialized_end=1247
+  _globals['_INVENTORY_SERVICESENTRY']._serialized_start=1150
+  _globals['_INVENTORY_SERVICESENTRY']._serialized_end=1197
+  _globals['_INVENTORY_ACLENTRY']._serialized_start=1199
+  _globals['_INVENTORY_ACLENTRY']._serialized_end=1241
+  _globals['_UPDATE']._serialized_start=1250
+  _globals['_UPDATE']._serialized_end=1538
+  _globals['_UPDATE_SERVICESENTRY']._serialized_start=1150
+  _globals['_UPDATE_SERVICESENTRY']._serialized_end=1197
+  _globals['_UPDATE_ACLENTRY']._serialized_start=1199
+  _globals['_UPDATE_ACLENTRY']._serialized_end=1241
+  _globals['_ACK']._serialized_start=1540
+  _globals['_ACK']._serialized_end=1645
+  _globals['_ACK_REFUSEDENTRY']._serialized_start=1599
+  _globals['_ACK_REFUSEDENTRY']._serialized_end=1645
+  _globals['_HEARTBEAT']._serialized_start=1648
+  _globals['_HEARTBEAT']._serialized_end=1843
+  _globals['_CLOSE']._serialized_start=1846
+  _globals['_CLOSE']._serialized_end=1997
+  _globals['_CLOSE_CODE']._serialized_start=1914
+  _globals['_CLOSE_CODE']._serialized_end=1997
+  _globals['_PEERING']._serialized_start=2000
+  _globals['_PEERING']._serialized_end=2157
 # @@protoc_insertion_point(module_scope)

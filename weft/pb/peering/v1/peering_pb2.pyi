@@ -27,17 +27,26 @@ DESCRIPTOR: _descriptor.FileDescriptor
 class Versions(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    OLDEST_FIELD_NUMBER: _builtins.int
+    NEWEST_FIELD_NUMBER: _builtins.int
     WEFT_FIELD_NUMBER: _builtins.int
+    oldest: _builtins.int
+    """The versions of this protocol that the server speaks. Without 1 among them, a peer that is too old
+    would tell its operator to upgrade the newer cluster.
+    """
+    newest: _builtins.int
     weft: _builtins.str
     """the server's Weft version"""
     def __init__(
         self,
         *,
+        oldest: _builtins.int = ...,
+        newest: _builtins.int = ...,
         weft: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["weft", b"weft"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["newest", b"newest", "oldest", b"oldest", "weft", b"weft"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
