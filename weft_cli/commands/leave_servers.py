@@ -3,12 +3,13 @@
 import contextlib
 import json
 import os
+import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from registry.host import machine_name
 from weft.host.linux import memfd_create
 from weft.kernel.errors import Unavailable, WeftError
+from weft.protocol.node_names import to_node_name
 
 from ..client.api import ApiClient, ApiError
 from ..supervisor.gateway_instance import local_ip
@@ -117,4 +118,4 @@ def _read_agent_file(name: str, *needed: str) -> dict[str, Any]:
 def _node_name() -> str:
     with contextlib.suppress(OSError, IndexError):
         return (DATA_DIR / "node-name").read_text(errors="replace").split()[0]
-    return machine_name()
+    return to_node_name(socket.gethostname())

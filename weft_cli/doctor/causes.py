@@ -1,5 +1,6 @@
 """Runs the checks of `weft doctor`, causes first, and omits findings that an earlier one explains."""
 
+import socket
 import ssl
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -7,7 +8,6 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 
-from registry.host import machine_name
 from weft.answers import Json
 from weft.answers.acl import Token
 from weft.answers.operator import KnownServer
@@ -15,6 +15,7 @@ from weft.kernel.addresses import host_of, is_loopback, join_host_port, port_of
 from weft.kernel.clock import utc_now
 from weft.kernel.errors import Unavailable, WeftError
 from weft.protocol.machines import LOCAL_PREFIX
+from weft.protocol.node_names import to_node_name
 
 from ..client.api import ApiClient, ApiError
 from ..client.dev_mesh import is_dev_mesh
@@ -131,7 +132,7 @@ class _Diagnosis:
             self._add(cluster.check_unreported(self._ours, remedies))
         if self._membership and (is_led or not has_problem(self.findings)):
             has_address = is_local_address(self._membership["Address"])
-            host_name = machine_name()
+            host_name = to_node_name(socket.gethostname())
             self._add(units.check_membership(self._membership, host_name, remedies, has_address=has_address))
         if self._leader:
             self._add(self._check_unit_tokens())
