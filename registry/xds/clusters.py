@@ -33,7 +33,7 @@ from .endpoints import (
     with_failover,
 )
 from .messages import ADS, NO_TIMEOUT, address, duration, extension, pack_any, uint
-from .names import APP_CLUSTER, APP_HTTP2_CLUSTER
+from .names import APP_CLUSTER, APP_HTTP2_CLUSTER, APP_LOGIN_CLUSTER
 from .planes import Plane
 
 CONNECTION_MS_MAX = 30 * 60_000  # limits a connection's age, since only the handshake checks certificates
@@ -104,6 +104,7 @@ def application_clusters(proxy: pb.Proxy, port: str) -> Iterator[Cluster]:
     for name, idle_ms, maximum in (
         (APP_CLUSTER, proxy.local_keep_alive_ms or KEEP_ALIVE_MS_DEFAULT, proxy.max_inbound_connections),
         (APP_HTTP2_CLUSTER, 0, 0),
+        (APP_LOGIN_CLUSTER, 0, proxy.max_inbound_connections),
     ):
         # Limit requests, because beyond `max_connections` Envoy would queue them instead of refusing.
         limits = pb.Target(max_requests=maximum, max_pending_requests=UNLIMITED)
@@ -113,7 +114,10 @@ def application_clusters(proxy: pb.Proxy, port: str) -> Iterator[Cluster]:
             load_assignment=ClusterLoadAssignment(cluster_name=with_port(name, port)),
             circuit_breakers=_circuit_breakers(limits),
             typed_extension_protocol_options=_protocol_options(
-                http2=name == APP_HTTP2_CLUSTER, in_mesh=False, idle_ms=idle_ms
+                http2=name == APP_HTTP2_CLUSTER,
+                in_mesh=False,
+                idle_ms=idle_ms,
+                reuses=name != APP_LOGIN_CLUSTER,
             ),
             upstream_connection_options=None if proxy.app_socket_path else _KEEPALIVE,
         )
@@ -185,7 +189,12 @@ def _envoy_cluster(
 
 
 def _protocol_options(
-    *, http2: bool, in_mesh: bool, idle_ms: int = 0, pings: core_pb2.KeepaliveSettings | None = None
+    *,
+    http2: bool,
+    in_mesh: bool,
+    idle_ms: int = 0,
+    reuses: bool = True,
+    pings: core_pb2.KeepaliveSettings | None = None,
 ) -> dict[str, Any]:
     """Returns a cluster's HTTP options. `idle_ms` is the idle timeout; 0 keeps Envoy's default of 1 hour."""
     options = upstream_http_pb2.HttpProtocolOptions()
@@ -194,6 +203,8 @@ def _protocol_options(
     common.max_headers_count.value = HEADERS_MAX
     if idle_ms:
         common.idle_timeout.FromMilliseconds(idle_ms)
+    if not reuses:
+        common.max_requests_per_connection.value = 1
     if pings:
         version.http2_protocol_options.connection_keepalive.CopyFrom(pings)
     if http2:

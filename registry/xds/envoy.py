@@ -14,7 +14,7 @@ from weft.pb.vendor.envoy.v3.tcp_proxy_pb2 import TcpProxy
 from weft.protocol.instance_names import service_of
 from weft.protocol.ports import port_to_alpn, with_port
 from weft.proxy_rules.filters import has_l7_rules
-from weft.proxy_rules.headers import CALLER, REBASING, header_spellings
+from weft.proxy_rules.headers import CALLER, LOGIN_FIELDS, LOGIN_SCHEMES, REBASING, header_spellings
 
 from . import tls
 from .callers import certificate_rules
@@ -24,7 +24,7 @@ from .ext_authz import authorizer_configs, authorizer_filter, authorizer_setting
 from .header_copies import BARE_PATH, COPIER, PATH_STRIPPER, PATH_STRIPPING, copier_config, temporary_headers
 from .inbound_filters import IDLE_FILTERS, filter_configs
 from .intentions import DENY_ALL, INTENTIONS, intention_rules, rbac_per_route
-from .matching import header, path_matcher
+from .matching import header, path_matcher, regex
 from .messages import (
     EVERY_REQUEST,
     FALSE,
@@ -38,7 +38,7 @@ from .messages import (
     route_configuration,
     uint,
 )
-from .names import APP_CLUSTER, APP_HTTP2_CLUSTER, PUBLIC_LISTENER
+from .names import APP_CLUSTER, APP_HTTP2_CLUSTER, APP_LOGIN_CLUSTER, PUBLIC_LISTENER
 from .reserved_headers import exposed_paths_config, reserved_headers
 from .routes import action_with_timeout, routes_name, upstream_routes
 from .tokens import TOKEN_FILTER, jwt_filter_config, withheld_headers
@@ -55,6 +55,10 @@ HEADERS_KB = 64
 DETECT_MS = 1000  # a caller that is silent for this long counts as plain TCP
 
 _REVOCATIONS = f"{INTENTIONS}/revocations"
+# Envoy joins the values of a repeated header by commas.
+_LOGINS = [
+    header(name.decode(), regex(f"(?i)(.*,\\s*)?({LOGIN_SCHEMES.decode()}).*")) for name in LOGIN_FIELDS
+]
 _SLASHES = {
     pb.PathNormalization.ESCAPED_SLASHES_REJECT: HttpConnectionManager.REJECT_REQUEST,
     pb.PathNormalization.ESCAPED_SLASHES_UNESCAPE: HttpConnectionManager.UNESCAPE_AND_FORWARD,
@@ -196,10 +200,13 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
     else:  # refuse CONNECT, because a tunnel would bypass the per-request (L7) rules
         tunnel.direct_response.status = 403
     speaks_http2 = proxy.app_protocol in (pb.PROTOCOL_HTTP2, pb.PROTOCOL_GRPC)
+    upgrade = header("upgrade")
+    in_http1 = [upgrade] if speaks_http2 else []
     routes = [
         tunnel,
-        to(APP_CLUSTER, RouteMatch(prefix="", headers=[header("upgrade")])),
         to(APP_HTTP2_CLUSTER, RouteMatch(prefix="", grpc=RouteMatch.GrpcRouteMatchOptions())),
+        *(to(APP_LOGIN_CLUSTER, RouteMatch(prefix="", headers=[*in_http1, login])) for login in _LOGINS),
+        to(APP_CLUSTER, RouteMatch(prefix="", headers=[upgrade])),
         to(APP_HTTP2_CLUSTER if speaks_http2 else APP_CLUSTER, EVERY_REQUEST),
     ]
     filters = filter_configs(context, faults)

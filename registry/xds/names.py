@@ -19,7 +19,8 @@ SERVER_LISTENER_TEMPLATE = f"{SERVER_LISTENER_PREFIX}%s"
 PUBLIC_LISTENER = "public_listener"
 APP_CLUSTER = "local_app"  # HTTP/1.1 and TCP
 APP_HTTP2_CLUSTER = "local_app_http2"
-APP_CLUSTERS = (APP_CLUSTER, APP_HTTP2_CLUSTER)
+APP_LOGIN_CLUSTER = "local_app_login"  # HTTP/1.1 with a connection for each request
+APP_CLUSTERS = (APP_CLUSTER, APP_HTTP2_CLUSTER, APP_LOGIN_CLUSTER)
 
 ENVOY_RUNTIME = {"re2.max_program_size.error_level": 1 << 20}
 """Envoy's bootstrap must set this. By default, Envoy refuses all but the shortest regular expressions."""

@@ -14,7 +14,7 @@ from ..h2.names import UPGRADE
 from ..h2.octets import identity
 from ..h2.primitives import decode_integer
 from . import declined_upgrade, websocket
-from .logins import CREDENTIALS, has_login, is_login
+from .logins import has_login, is_login
 from .statuses import REASONS
 
 HAS_LENGTH: Final = 0x01  # content-length is among the fields
@@ -91,8 +91,8 @@ class Encoder(BlockEncoder):
                 marks |= HAS_LENGTH
             elif name == b"date":
                 marks |= HAS_DATE
-            elif name.endswith(b"authorization") and name in CREDENTIALS and is_login(wire[start:at]):
-                marks |= LOGIN
+            elif name in (b"authorization", b"proxy-authorization") and is_login(wire[start:at]):
+                marks |= LOGIN  # compiled, that literal costs two comparisons and no look-up
             parts += name, b": ", wire[start:at], b"\r\n"
         if cookies:  # HTTP/1.1 needs all cookies in one field (RFC 9113 section 8.2.3)
             parts += b"cookie: ", b"; ".join(cookies), b"\r\n"

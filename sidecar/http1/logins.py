@@ -7,18 +7,18 @@ import re
 from binascii import a2b_base64
 from collections.abc import Sequence
 
+from weft.proxy_rules.headers import LOGIN_FIELDS, LOGIN_SCHEMES
+
 from ..h2.block import Field
 
-CREDENTIALS = b"authorization", b"proxy-authorization"
-_SCHEMES = rb"ntlm|negotiate|nego2|kerberos|credssp|pku2u"
-is_login = re.compile(rb"(?i)" + _SCHEMES).match  # takes the value of one of CREDENTIALS
-_find_tokens = re.compile(rb"(?i)(?:^|,)\s*+(?:%b) ++([a-z0-9+/]++)=*+\s*+(?=,|$)" % _SCHEMES).findall
+is_login = re.compile(rb"(?i)" + LOGIN_SCHEMES).match  # takes the value of one of LOGIN_FIELDS
+_find_tokens = re.compile(rb"(?i)(?:^|,)\s*+(?:%b) ++([a-z0-9+/]++)=*+\s*+(?=,|$)" % LOGIN_SCHEMES).findall
 _REJECT = b"\xa0\x03\x0a\x01\x02"  # SPNEGO's negState "reject", which ends a login (RFC 4178 section 4.2.2)
 _STATE_CHARS = 20  # the negState lies within so much of a token's base64
 
 
 def has_login(request: Sequence[Field]) -> bool:
-    return any(name in CREDENTIALS and is_login(value) for name, value in request)
+    return any(name in LOGIN_FIELDS and is_login(value) for name, value in request)
 
 
 def needs_next_leg(request: Sequence[Field], status: int, response: Sequence[Field]) -> bool:

@@ -1,4 +1,4 @@
-"""The request headers that Weft vouches for: only a proxy may write them."""
+"""The request headers that only a proxy may write, and those that carry credentials."""
 
 from collections.abc import Iterable
 
@@ -18,6 +18,9 @@ CLIENT_SUBJECT = b"client-cert-subject"
 CLIENT_CERT_FIELDS = frozenset((CLIENT_CERT, CLIENT_SUBJECT, b"client-cert-chain"))
 CREDENTIALS = frozenset((b"authorization", b"cookie"))
 """An authoriser always sees the client's values of these, even if it vouches for other values."""
+LOGIN_FIELDS = b"authorization", b"proxy-authorization"
+LOGIN_SCHEMES = b"ntlm|negotiate|nego2|kerberos|credssp|pku2u"
+"""A regular expression for the schemes that log in a connection, and not a request."""
 FOR_AUTHORIZERS = CREDENTIALS | FORWARDED | {CALLER, CLIENT_CERT, CLIENT_SUBJECT, b"accept"}
 """The headers that every HTTP authoriser gets."""
 

@@ -15,11 +15,11 @@ from weft.kernel.files import write_private
 from weft_cli.program import run
 
 
-def get(port, path="/"):
+def get(port, path="/", headers=None):
     """The status and the body. Status 0 is a failed connection."""
     try:
         with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
-            connection.request("GET", path)
+            connection.request("GET", path, headers=headers or {})
             response = connection.getresponse()
             return response.status, response.read().decode()
     except (OSError, http.client.HTTPException) as error:
@@ -27,16 +27,21 @@ def get(port, path="/"):
 
 
 class Application(BaseHTTPRequestHandler):
-    """Answers with its id and its upstream's answer. `/caller` shows the caller, and `/slow` waits."""
+    """Answers with its id and its upstream's answer. `/caller` shows the caller, and `/slow` waits.
+    `/login` shows the first credentials that the connection has carried."""
 
     protocol_version = "HTTP/1.1"
     wbufsize = -1
+    login = ""
 
     def do_GET(self):
         instance = self.server.instance
         status, text = instance.call() if instance.upstream else (200, "")
         if self.path == "/caller":
             text = self.headers["x-forwarded-client-cert"]
+        if self.path == "/login":
+            self.login = self.login or self.headers.get("authorization", "")
+            text = self.login
         if self.path == "/slow":
             instance.entered.set()
             instance.released.wait(60)

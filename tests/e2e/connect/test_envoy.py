@@ -82,6 +82,17 @@ def test_envoy_applies_route_and_cluster_changes_under_load(machine, protocol):
     assert "blue" not in get(web.admin_port, "/clusters")[1]
 
 
+def test_envoy_shares_no_connection_that_a_request_has_logged_in(pair):
+    web, _ = pair
+
+    def login_of_the_next_request(credentials):
+        assert get(web.upstream_port, "/login", {"Authorization": credentials})[1].endswith(credentials)
+        return web.call("/login")[1].removeprefix("orders").strip()
+
+    assert [login_of_the_next_request(login) for login in ("Negotiate YWRh", "ntlm YWRh")] == ["", ""]
+    assert login_of_the_next_request("Bearer ntlm") == "Bearer ntlm", "other requests share their connection"
+
+
 def test_envoy_keeps_serving_during_agent_restart(machine, pair):
     web, orders = pair
     with load(web):
