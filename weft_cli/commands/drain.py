@@ -46,7 +46,7 @@ only stays in maintenance, until you stop or restart it. To keep it out for long
 """
 
 
-@flag_alias("--wait", of="--drain-timeout")  # a supervisor of 0.5.0 passes it
+@flag_alias("--wait", of="--drain-timeout")
 @click.command(epilog=EPILOG)
 @click.argument("service_id", shell_complete=name_completion.complete_instances)
 @click.option(

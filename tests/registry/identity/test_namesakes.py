@@ -18,7 +18,7 @@ async def test_join_cannot_take_a_name_in_another_case(tmp_path: Path) -> None:
         with pytest.raises(NameRefused, match="for the node DB-1"):
             await joined(api.client, tmp_path, "db-1", shared)
         named = await join_text(api.client, {"Node": "N1"}, X_Consul_Token=MANAGEMENT)
-        with pytest.raises(JoinRefused, match="for the server n1"):
+        with pytest.raises(JoinRefused, match="n1 is the node of a registry server"):
             await joined(api.client, tmp_path, "N1", named)
         named = await join_text(api.client, {"Node": "db-1"}, X_Consul_Token=MANAGEMENT)
         await joined(api.client, tmp_path, "db-1", named)

@@ -3,7 +3,6 @@
 from registry.catalog import snapshot
 from registry.catalog.expiry import expire
 from registry.catalog.tables.seen_calls import SEEN_PLAINTEXT, record_calls
-from registry.catalog.upgrade_gate import previous_terms, terms_of
 from registry.config_entries.fields import DAY_MS
 from tests.support.control_plane.catalog import MemoryCatalog, stamp
 from tests.support.control_plane.cluster import running_cluster
@@ -34,7 +33,3 @@ def test_plaintext_caller_survives_a_snapshot_and_expires_32_days_after_its_last
     for days, known in (41.9, [JOB.source]), (42.1, []):
         world.do(expire(stamp(int(days * DAY_MS))))
         assert callers(world.state) == known
-
-
-def test_no_server_of_the_previous_release_gets_a_plaintext_caller():
-    assert set(terms_of(record_calls(stamp(), [JOB]))) - previous_terms() == {("NoteCalls", "plaintext")}

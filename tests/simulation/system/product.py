@@ -17,7 +17,10 @@ from .kernel import KERNEL, Process, wait_until
 from .processes import PROGRAMS
 
 ROOTS = ("weft", "ca", "registry", "sidecar", "weft_cli")
-NOT_LOADED = ("weft.pb.", "sidecar.compiled.", "weft_cli.translators", "weft_cli.migrate", "registry.compat")
+NOT_LOADED = (
+    *("weft.pb.", "sidecar.compiled.", "weft_cli.translators", "weft_cli.migrate", "registry.compat"),
+    "sidecar.telemetry.otlp_grpc",  # its library starts threads when it is imported
+)
 _LIBRARIES = ("asyncio", "aiohttp", "concurrent", "tests.simulation.grpc_stand_in")
 
 collect_garbage = gc.collect
