@@ -3,15 +3,15 @@
 import socket
 from pathlib import Path
 
-from weft.protocol.node_names import to_node_name
+from weft.protocol.node_names import default_node_name
 
 LOOPBACK = "127.0.0.1"
 MACHINE_ID = Path("/etc/machine-id")
 
 
 def machine_name() -> str:
-    """Returns the host name, converted to a node's name."""
-    return to_node_name(socket.gethostname())
+    """Returns the node's name that the host name gives, before any join."""
+    return default_node_name(socket.gethostname())
 
 
 def spelling_of(node: str) -> str:

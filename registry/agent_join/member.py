@@ -14,6 +14,7 @@ from weft.kernel.clock import Clock
 from weft.kernel.limits import CLOCK_SKEW_S
 from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.protocol.lineage import Lineage
+from weft.protocol.node_names import to_node_name
 
 from ..host import machine_name
 from ..identity.join_text import JoinText
@@ -118,7 +119,7 @@ class Member:
     @property
     def remedy(self) -> str:
         node = self.keepalive.membership.node
-        host = machine_name()
+        host = to_node_name(machine_name())
         server = (*self.keepalive.membership.https_addresses, *self._parts.seeds)[0]
         at = RemedyContext(
             node=node,

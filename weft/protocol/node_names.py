@@ -11,6 +11,11 @@ _FORBIDDEN = re.compile(r"[^A-Za-z0-9_-]")
 _FALLBACK = "node"  # for a name without a letter or digit
 
 
+def default_node_name(host: str) -> str:
+    """The name of a server, or of an agent that has not joined. It keeps its case, as ACL rules do."""
+    return _FORBIDDEN.sub("-", host).strip("-") or _FALLBACK
+
+
 def to_node_name(name: str) -> str:
     """Converts `WEB01` to `web01`, and `vm2.corp.example.` to `vm2-corp-example`."""
     return _convert(name).strip("-_") or _FALLBACK
@@ -34,6 +39,10 @@ def find_node(name: str, nodes: Collection[str]) -> str:
     wanted = to_node_name(name)
     matches = [node for node in nodes if to_node_name(node) == wanted]
     return matches[0] if len(matches) == 1 else name
+
+
+def is_same_host(first: str, second: str) -> bool:
+    return first.lower().removesuffix(".") == second.lower().removesuffix(".")
 
 
 def _convert(text: str) -> str:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from weft.host.linux import memfd_create
 from weft.kernel.errors import Unavailable, WeftError
-from weft.protocol.node_names import to_node_name
+from weft.protocol.node_names import default_node_name
 
 from ..client.api import ApiClient, ApiError
 from ..supervisor.gateway_instance import local_ip
@@ -118,4 +118,4 @@ def _read_agent_file(name: str, *needed: str) -> dict[str, Any]:
 def _node_name() -> str:
     with contextlib.suppress(OSError, IndexError):
         return (DATA_DIR / "node-name").read_text(errors="replace").split()[0]
-    return to_node_name(socket.gethostname())
+    return default_node_name(socket.gethostname())

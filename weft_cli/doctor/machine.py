@@ -12,7 +12,7 @@ from weft.answers import Json
 from weft.host.disk import Space, disk_space
 from weft.host.own_address import address_family
 from weft.kernel.addresses import host_of, join_host_port
-from weft.protocol.node_names import to_node_name
+from weft.protocol.node_names import default_node_name
 
 from ..units import state
 from ..units.settings_files import parse_env_file
@@ -108,7 +108,9 @@ def _read_machine(disk: _Disk) -> Machine:
     set_up = (unit for unit in (SERVER, AGENT) if _is_set_up(disk, unit))
     disabled = "" if units.keys() & {SERVER, AGENT} else next(set_up, "")
     if not units:
-        return Machine(to_node_name(socket.gethostname()), disabled=disabled, disks=_disk_space(disk, units))
+        return Machine(
+            default_node_name(socket.gethostname()), disabled=disabled, disks=_disk_space(disk, units)
+        )
     own = SERVER if SERVER in units else AGENT
 
     def parse(path: Path) -> Json:
@@ -121,7 +123,7 @@ def _read_machine(disk: _Disk) -> Machine:
     tokens = disk.read(SETTINGS, lambda _: _read_tokens(units), dict[str, str]())
     membership = parse(STATE / AGENT / "membership.json") if AGENT in units else {}
     secrets = (parse(STATE / SERVER / "keys/servers.join") or given) if own == SERVER else {}
-    name = membership.get("node") or settings.get("node_name") or to_node_name(socket.gethostname())
+    name = membership.get("node") or settings.get("node_name") or default_node_name(socket.gethostname())
     own_server = ""
     if own == SERVER:
         port = settings.get("https_port", HTTPS_PORT)

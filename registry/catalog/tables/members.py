@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 
 from weft.pb.catalog.v1 import enrolment_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft.protocol.node_names import is_same_host
 
 from ...errors import Conflict, CredentialRefused
 from .. import rules
@@ -315,16 +316,13 @@ def refuse_namesakes(state: State, row: JoinToken, node: str) -> None:
 
 
 def refuse_other_host(state: State, node: str, spelling: str) -> None:
-    """Raises Conflict if another host has the name `node`, because its own name converts to that too.
+    """Raises Conflict if a live agent has the name `node`, and is known to be on another host.
 
-    An agent whose spelling is unknown counts as another host only while it is alive. Once it is silent, the
-    new agent is likelier to be the same machine, rebuilt.
+    Two host names may convert to one node's name. Any other agent is likelier to be this machine's last one.
     """
     member = state[MEMBERS].get((node,))
-    if not spelling or member is None or member.is_dead or (member.silent_ms and not member.spelling):
-        return
-    holder = member.spelling or node
-    if spelling != holder:
+    holder = member.spelling if member and not (member.silent_ms or member.is_dead) else ""
+    if spelling and holder and not is_same_host(spelling, holder):
         raise Conflict(
             f"{spelling} becomes the node {node}, which the host {holder} has already: "
             f"join with another --node-name, and a token for that; or pass --node-name {holder} to replace it"

@@ -364,9 +364,9 @@ def test_log_refuses_the_second_of_two_joins_whose_names_differ_in_case() -> Non
 
 @pytest.mark.parametrize(
     ("spelling", "silent_ms", "is_replaced"),
-    [("VM.1", 0, False), ("VM.1", 1_000, False), ("vm.1", 0, True), ("", 0, False), ("", 1_000, True)],
+    [("vm-1", 0, False), ("vm-1", 1_000, True), ("vm.1", 0, True), ("VM.1.", 0, True), ("", 0, True)],
 )
-def test_log_lets_only_the_same_host_replace_an_agent(world, spelling, silent_ms, is_replaced):
+def test_log_lets_no_other_host_replace_a_live_agent(world, spelling, silent_ms, is_replaced):
     """An agent of an earlier release has no spelling, and must be replaceable once its machine is rebuilt."""
     redeem(world, spelling=spelling)
     if silent_ms:

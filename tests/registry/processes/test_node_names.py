@@ -107,7 +107,7 @@ async def test_joined_machine_keeps_its_name_when_its_host_name_changes(server, 
             assert joined == "web01"
 
 
-@pytest.mark.parametrize(("first", "second"), [("WEB01", "web01"), ("web-01", "web.01")])
+@pytest.mark.parametrize(("first", "second"), [("WEB.01", "web-01"), ("web-01", "web.01")])
 async def test_second_host_of_a_node_is_refused_and_can_follow_the_advice(server, tmp_path, first, second):
     async with agent_on(first, server, tmp_path / "first", await join_token(server, Node=first)) as node:
         member = server.registry.log.view()[MEMBERS].get((node,))
@@ -123,10 +123,15 @@ async def test_second_host_of_a_node_is_refused_and_can_follow_the_advice(server
 
 
 async def test_rebuilt_host_replaces_its_node(server, tmp_path):
-    for disk in ("old", "new"):
+    for disk, host in enumerate(("WEB01", "WEB01", "web01")):
         token = await join_token(server, Node="web01")
-        async with agent_on("WEB01", server, tmp_path / disk, token) as joined:
+        async with agent_on(host, server, tmp_path / str(disk), token) as joined:
             assert joined == "web01"
+
+
+async def test_agent_without_a_join_token_keeps_the_case_of_its_host_name(tmp_path):
+    async with running_registry() as server, agent_on("APP03.corp", server, tmp_path / "data") as node:
+        assert node == "APP03-corp"
 
 
 async def test_server_does_not_take_the_node_of_an_agent_on_another_machine(server, tmp_path):
