@@ -68,3 +68,9 @@ def collect_ids(defined: Definitions) -> Ids:
     checks = of_services | {spec.id or spec.name for spec in defined.checks}
     of_sidecars = frozenset(row.id for spec in specs for row in spec.checks) - checks
     return Ids(services, checks, of_sidecars, of_services)
+
+
+def check_owners(defined: Definitions) -> dict[str, str]:
+    """Returns the id of each defined check's service, which is "" for a check of the node."""
+    nested = {row.id: row.service_id for service in defined.services for row in service.spec.checks}
+    return nested | {spec.id or spec.name: spec.service_id for spec in defined.checks}

@@ -77,8 +77,10 @@ class Definitions:
         keys += [("check", check.id or check.name) for check in checks]
         new: dict[tuple[str, str], str] = {}
         for kind, name in keys:
-            if (kind, name) in new or (kind, name) in self.files:
-                raise InvalidDefinition(f'{file}: {kind} "{name[:100]}": is defined twice: use unique ids')
+            if first := new.get((kind, name)) or self.files.get((kind, name)):
+                raise InvalidDefinition(
+                    f'{file}: {kind} "{name[:100]}": is defined twice, first in {first}: use unique ids'
+                )
             new[kind, name] = file
         self.files |= new
         self.services += services

@@ -26,7 +26,7 @@ from weft.kernel.text import YAML_SUFFIXES, decode
 from ..catalog.state import WATCH_EVERYTHING
 from ..errors import DiskFull, ServerTooOld
 from ..replica.port import Log
-from .defined_ids import Ids, Key, collect_ids, ids_of
+from .defined_ids import Ids, Key, check_owners, collect_ids, ids_of
 from .defined_tags import DefinedTags
 from .definition_files import Definitions, FileService, Permit, allow_any_check
 from .definition_shapes import FILE_BYTES_MAX, is_definition_file
@@ -115,7 +115,7 @@ class DefinitionFiles:
             _drop_orphan_checks(defined, present.services | others)
             for fault in defined.errors:
                 log.error("failed to load a definition; keeping current registrations", error=fault)
-            gone = set[Key]() if defined.errors else self._time_absences(present, was_due)
+            gone = set[Key]() if defined.errors else self._time_absences(defined, present, was_due)
             await self._save_ids(self._defined.updated(present))
             specs = [service.spec for service in defined.services]
             await self._agent.register_from_files(specs, defined.checks, self._tags)
@@ -133,7 +133,7 @@ class DefinitionFiles:
             )
             return defined
 
-    def _time_absences(self, present: Ids, was_due: Mapping[Key, float]) -> set[Key]:
+    def _time_absences(self, defined: Definitions, present: Ids, was_due: Mapping[Key, float]) -> set[Key]:
         """Sets when each registration that the files lack is due to go, and returns those that are."""
         now = time.monotonic()
         # A service's block parses only if it is whole, so a check that it lacks was removed on purpose.
@@ -141,6 +141,13 @@ class DefinitionFiles:
             Key("check", row.id)
             for row in self._agent.checks()
             if self._defined.is_nested(row.id) and row.service_id in present.services
+        }
+        # A service whose check has passed to another was renamed. Without the check, it would seem healthy.
+        owners = check_owners(defined)
+        edited_out |= {
+            Key("service", row.service_id)
+            for row in self._agent.checks()
+            if owners.get(row.id, row.service_id) != row.service_id
         }
         gone = set[Key]()
         for key in self._defined.keys - present.keys:

@@ -201,3 +201,18 @@ async def test_deregistration_that_fails_is_tried_again_after_a_pause(machine, m
             await asyncio.sleep(ABSENCE_S + SOONER_S)
         assert (len(attempts), machine.ids()) == (1, ALL)
         await until(lambda: machine.ids() == ["other"], within_s=LATER_S)
+
+
+async def test_renamed_service_goes_at_once_if_its_check_goes_with_the_new_name(machine):
+    async with watching(machine) as files:
+        machine.write("web.hcl", WEB.replace('"web"', '"shop"') + DISK)
+        await files.reload()
+        assert machine.ids() == ["other", "shop", "shop-sidecar-proxy"]
+
+
+async def test_duplicate_is_named_with_the_file_that_counts(machine):
+    machine.write("web.bak.hcl", WEB)
+    with pytest.raises(
+        WeftError, match=r'web\.hcl: service "web": is defined twice, first in .*web\.bak\.hcl'
+    ):
+        await machine.files().reload()
