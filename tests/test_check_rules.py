@@ -69,6 +69,15 @@ async def test_status_is_judged_as_the_manual_says(status):
         assert await by_sidecar(port, asked) == sidecar.partition(",")[0]
 
 
+async def test_redirect_to_a_wildcard_host_means_loopback():
+    def answer(request):
+        location = f"http://0.0.0.0:{request.url.port}/moved"
+        return web.Response(status=200 if request.path == "/moved" else 302, headers={"Location": location})
+
+    async with http_server(answer) as url:
+        assert await by_agent(int(url.rstrip("/").rpartition(":")[2])) == "passes"
+
+
 async def close(_reader, _writer):
     """The server closes the connection as soon as this returns."""
 

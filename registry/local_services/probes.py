@@ -27,7 +27,7 @@ from .probe_udp import probe_udp
 from .scripts import ScriptPolicy, check_script_policy, run_script
 from .sockets import address_policy, connect
 from .status import CheckResult
-from .wildcard_hosts import map_to_loopback
+from .wildcard_hosts import loopback_hosts, map_to_loopback
 
 log = structlog.get_logger(__name__)
 
@@ -102,7 +102,8 @@ async def _probe_by(
 
 async def _probe_http(definition: CheckDefinition, policy: AddressPolicy, deadline: float) -> CheckResult:
     def connect_to(origin: http1.Origin) -> Awaitable[Streams]:
-        target = join_host_port(origin.host, origin.port)
+        host, *_ = loopback_hosts(origin.host) or (origin.host,)  # a redirect may name a wildcard too
+        target = join_host_port(host.strip("[]"), origin.port)
         return connect(target, policy, definition, alpn="http/1.1" if origin.is_tls else None)
 
     method = definition.method.upper() or "GET"

@@ -24,7 +24,7 @@ def map_to_loopback(check: Check) -> tuple[CheckDefinition, ...]:
     if kind is None:
         return (definition,)
     before, host, after = _split_at_host(definition.target(kind), is_url=kind.target is Target.URL)
-    hosts = _loopback_hosts(host)
+    hosts = loopback_hosts(host)
     if hosts and check.from_elsewhere:
         raise ForbiddenAddress(
             f"{host or 'an empty host'} means loopback: a check that was registered over the network "
@@ -43,7 +43,7 @@ def _split_at_host(target: str, *, is_url: bool) -> tuple[str, str, str]:
 
 
 @lru_cache(256)  # called for each probe, and parsing an address is slow
-def _loopback_hosts(host: str) -> tuple[str, ...]:
+def loopback_hosts(host: str) -> tuple[str, ...]:
     """The loopback hosts for a wildcard, else (). `[::]` also gets IPv4, in case the machine lacks IPv6."""
     try:
         address = ipaddress.ip_address(host.strip("[]") or "0.0.0.0")

@@ -52,11 +52,23 @@ async def probe(
     Without a final status, raises TimeoutError, OSError, BadResponse, ValueError, or what `connect` raises.
     """
     for _ in range(1 + redirects_max):
+        request = _with_user_of_url(request)
         answer = await _send(request, connect, deadline, body_bytes_max, follows_redirects=redirects_max > 0)
         if not answer.location:
             return answer
         request = _redirected(request, answer)
     raise BadResponse(f"more than {redirects_max} redirects")
+
+
+def _with_user_of_url(request: Request) -> Request:
+    """Adds the URL's user as a field, which follows redirects as other credentials do. A given one wins."""
+    url = urlsplit(request.url)
+    if not (url.username or url.password) or any(
+        name.lower() == "authorization" for name, _ in request.fields
+    ):
+        return request
+    secret = b64encode(unquote_to_bytes(f"{url.username}:{url.password or ''}")).decode()
+    return request._replace(fields=(*request.fields, ("Authorization", f"Basic {secret}")))
 
 
 async def _send(
@@ -95,9 +107,6 @@ def _encode(request: Request, url: SplitResult, origin: Origin) -> bytes:
         "Accept": "*/*",
         "Connection": "close",
     }
-    if url.username or url.password:
-        secret = unquote_to_bytes(f"{url.username}:{url.password or ''}")
-        defaults["Authorization"] = f"Basic {b64encode(secret).decode()}"
     if request.body or request.method in ("POST", "PUT", "PATCH"):
         defaults["Content-Type"] = "application/octet-stream"
         defaults["Content-Length"] = str(len(request.body))

@@ -68,6 +68,6 @@ async def test_credentials_follow_a_redirect_only_to_their_own_server(url, locat
 
 
 @pytest.mark.invariant("probes")
-async def test_user_of_the_url_follows_only_a_relative_location():
-    _, heads = await sent_along(Request("http://me:%C3%A4@a.test"), "/b", "//b.test")
-    assert [re.findall(r"Basic (\S+)", head) for head in heads] == [["bWU6w6Q="], ["bWU6w6Q="], []]
+async def test_user_of_the_url_follows_only_to_its_own_server():
+    _, heads = await sent_along(Request("http://me:%C3%A4@a.test"), "/b", "http://a.test/c", "//b.test")
+    assert [re.findall(r"Basic (\S+)", head) for head in heads] == [["bWU6w6Q="]] * 3 + [[]]
