@@ -7,7 +7,6 @@ that file over the first one before its predecessor stops.
 
 import contextlib
 import os
-import secrets
 import shutil
 import socket
 import zlib
@@ -19,10 +18,9 @@ class Twin:
 
     def __init__(self, path: Path, backlog: int) -> None:
         self._path = path
-        prefix = f".weft-{zlib.crc32(os.fsencode(path.name)):08x}-"
-        for left in path.parent.glob(f"{prefix}*"):  # by a successor that was killed
-            left.unlink(missing_ok=True)
-        self._hidden = path.with_name(prefix + secrets.token_hex(4))
+        # The name is short, because a socket's path has at most 107 bytes.
+        self._hidden = path.with_name(f".{zlib.crc32(os.fsencode(path.name)):08x}")
+        self._hidden.unlink(missing_ok=True)  # that of a successor which was killed
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             self.socket.setblocking(False)
@@ -49,10 +47,8 @@ class Twin:
 
 
 def _bind_closed_to_all(listener: socket.socket, path: Path) -> None:
-    directory = os.open(path.parent, os.O_PATH)
     before = os.umask(0o777)
     try:
-        listener.bind(f"/proc/self/fd/{directory}/{path.name}")  # the whole path may exceed 107 bytes
+        listener.bind(os.fspath(path))
     finally:
         os.umask(before)
-        os.close(directory)

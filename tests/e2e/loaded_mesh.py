@@ -10,6 +10,7 @@ import grpc
 
 from tests.e2e.http_load import HttpLoad, http_app, http_calling
 from tests.e2e.load import Load, calling
+from tests.support.forking import WEFT
 from tests.support.processes import free_port
 from tests.support.protocols.grpc_eof import EOF
 from tests.support.protocols.grpc_matrix import Client, connect
@@ -31,14 +32,14 @@ class LoadedMesh:
     def state(self, member: Member) -> Path:
         return self.mesh.folder / f"{member.id}.state"
 
-    def start(self, member: Member, *flags: str) -> None:
+    def start(self, member: Member, *flags: str, weft: tuple[str, ...] = WEFT) -> None:
         options = ("--state-dir", str(self.state(member)), "--drain-timeout", DRAIN_S)
-        self.mesh.start_sidecar(member, *options, *flags)
+        self.mesh.start_sidecar(member, *options, *flags, weft=weft)
 
-    async def replace(self, member: Member, *flags: str) -> None:
+    async def replace(self, member: Member, *flags: str, weft: tuple[str, ...] = WEFT) -> None:
         """Another process takes over; the old one ends by itself, with 0."""
         old = member.running
-        await in_thread(self.start, member, "--takeover", *flags)
+        await in_thread(lambda: self.start(member, "--takeover", *flags, weft=weft))
         new = member.running
         await until(
             lambda: b'"ready"' in new.log.read_bytes()[-4000:] or new.exit_code is not None, "it serves"

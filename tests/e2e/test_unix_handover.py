@@ -12,6 +12,7 @@ import pytest
 
 from tests.e2e.http_load import http_app
 from tests.e2e.loaded_mesh import LoadedMesh
+from tests.support.forking import WEFT
 from tests.support.processes import free_port
 from tests.support.real_processes.dev_mesh import DevMesh, in_thread
 from tests.support.real_processes.released import released_weft
@@ -50,7 +51,9 @@ async def more_calls(outcomes: Counter[str]) -> None:
 
 
 @pytest.mark.parametrize("workers", ["1", pytest.param("2", marks=pytest.mark.long)])
-async def test_upgrade_and_reloads_fail_no_call_on_a_unix_upstream(tmp_path: Path, workers: str) -> None:
+async def test_upgrade_reload_and_rollback_fail_no_call_on_a_unix_upstream(
+    tmp_path: Path, workers: str
+) -> None:
     (folder := tmp_path / "run").mkdir()
     path = folder / "shop.sock"
     mesh = await in_thread(DevMesh, tmp_path)
@@ -73,8 +76,8 @@ async def test_upgrade_and_reloads_fail_no_call_on_a_unix_upstream(tmp_path: Pat
             await in_thread(mesh.wait, web)
             async with calling(path) as outcomes:
                 await more_calls(outcomes)
-                for _ in range(2):
-                    await there.replace(web, "--workers", workers)
+                for weft in (WEFT, WEFT, released_weft(tmp_path), WEFT):
+                    await there.replace(web, "--workers", workers, weft=weft)
                     await more_calls(outcomes)
         assert set(outcomes) == {"200"}, outcomes
         assert stat.S_IMODE(path.stat().st_mode) == 0o660

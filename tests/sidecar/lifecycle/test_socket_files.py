@@ -22,10 +22,10 @@ class Greeting(asyncio.Protocol):
 
 @pytest.fixture
 def address(tmp_path_factory: pytest.TempPathFactory) -> Address:
-    """Its path is as long as a socket's may be, and its name is short."""
+    """Its path is as long as a socket's may be."""
     base = tmp_path_factory.mktemp("s")
-    (folder := base / ("d" * (104 - len(str(base))))).mkdir()
-    return Address(path=str(folder / "o"), mode=0o660)
+    (folder := base / ("d" * (96 - len(str(base))))).mkdir()
+    return Address(path=str(folder / "shop.sock"), mode=0o660)
 
 
 @pytest.fixture
@@ -68,13 +68,13 @@ async def assert_served(sockets: Sockets, address: Address, *waiting: socket.soc
 async def test_file_that_the_supervisor_holds_outlasts_its_listener(old: Sockets, address: Address) -> None:
     old.keep({str(address)})
     await assert_served(old, address)
-    assert files(address) == ["o"]
+    assert files(address) == ["shop.sock"]
 
 
 async def test_file_that_was_handed_over_outlasts_its_listener(old: Sockets, address: Address) -> None:
     old.hand_over()
     await assert_served(old, address)
-    assert files(address) == ["o"]
+    assert files(address) == ["shop.sock"]
 
 
 async def test_predecessor_that_removes_its_file_loses_no_caller(old: Sockets, address: Address) -> None:
@@ -95,7 +95,7 @@ async def test_failed_successor_leaves_the_file_to_its_predecessor(old: Sockets,
     new = successor_of(old)
     await assert_served(new, address)
     new.close()
-    assert files(address) == ["o"]
+    assert files(address) == ["shop.sock"]
     await assert_served(old, address)
 
 
@@ -104,7 +104,7 @@ async def test_successor_clears_away_what_a_killed_one_has_left(old: Sockets, ad
         bound.close()
     new = successor_of(old)
     new.take_over()
-    assert files(address) == ["o"]
+    assert files(address) == ["shop.sock"]
     await assert_served(new, address)
 
 
@@ -141,5 +141,5 @@ async def test_successor_binds_anew_if_the_file_is_gone(old: Sockets, address: A
     new = successor_of(old)
     new.get_or_bind(address)
     new.take_over()
-    assert files(address) == ["o"]
+    assert files(address) == ["shop.sock"]
     await assert_served(new, address)
