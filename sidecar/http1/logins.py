@@ -13,7 +13,9 @@ from ..h2.block import Field
 
 is_login = re.compile(rb"(?i)" + LOGIN_SCHEMES).match  # takes the value of one of LOGIN_FIELDS
 _find_tokens = re.compile(rb"(?i)(?:^|,)\s*+(?:%b) ++([a-z0-9+/]++)=*+\s*+(?=,|$)" % LOGIN_SCHEMES).findall
-_REJECT = b"\xa0\x03\x0a\x01\x02"  # SPNEGO's negState "reject", which ends a login (RFC 4178 section 4.2.2)
+# SPNEGO's negState "accept-completed" and "reject", which end a login (RFC 4178 section 4.2.2)
+_FINAL_STATES = b"\xa0\x03\x0a\x01\x00", b"\xa0\x03\x0a\x01\x02"
+_KERBEROS = b"\x60"  # the first byte of its one answer, without SPNEGO (RFC 4121 section 4.1)
 _STATE_CHARS = 20  # the negState lies within so much of a token's base64
 
 
@@ -29,9 +31,9 @@ def needs_next_leg(request: Sequence[Field], status: int, response: Sequence[Fie
     if status == 407:
         return any(name == b"proxy-authorization" and is_login(value) for name, value in request)
     challenges = b",".join([value for name, value in response if name == b"www-authenticate"])
-    return has_login(request) and not all(map(_is_rejection, _find_tokens(challenges)))
+    return has_login(request) and not all(map(_is_final, _find_tokens(challenges)))
 
 
-def _is_rejection(token: bytes) -> bool:
-    start = (token + b"A" * _STATE_CHARS)[:_STATE_CHARS]  # "A" is zero
-    return _REJECT in a2b_base64(start)
+def _is_final(token: bytes) -> bool:
+    start = a2b_base64((token + b"A" * _STATE_CHARS)[:_STATE_CHARS])  # "A" is zero
+    return start.startswith(_KERBEROS) or any(state in start for state in _FINAL_STATES)

@@ -413,7 +413,10 @@ def wrong_protocol_reply(destination: str, need: str) -> LocalReply:
 def login_reply(destination: str) -> LocalReply:
     """The reply in place of a challenge that belongs to one connection."""
     problem = f"a login of several steps, such as NTLM, needs a connection of its own to {destination}"
-    return _WRONG_PROTOCOL._replace(grpc_message=f'weft: {problem}; declare its Protocol as "tcp"')
+    remedy = (
+        'carry it as TCP, by Protocol = "tcp", a TCP listener at an ingress, or CONNECT at an egress proxy'
+    )
+    return _WRONG_PROTOCOL._replace(grpc_message=f"weft: {problem}; {remedy}")
 
 
 def _reply(reply: LocalReply, message: str, *, acquitted: bool = False) -> Decision:

@@ -189,6 +189,7 @@ class Http1Downstream(Downstream):
         self.head_sent = False
         self.chunked = False
         self.response_done = False
+        self.dropped = 0
         self.waited_s = 0
         self.is_last_request = not message.keep_alive or self.draining != NOT_DRAINING
         self.awaits_continue = message.expects_continue
@@ -425,6 +426,8 @@ class Http1Downstream(Downstream):
                 reset_at_close(self.aio)
         if message.upgrade or message.method == b"CONNECT":  # the tunnel was declined, so no body follows
             self._end_request()
+        if self.receiving and not 0 <= message.content_length() <= DROPPED_BYTES_MAX:
+            self.is_last_request = True  # the rest of the body may be too long to drop
         # A caller that still awaits 100 Continue may or may not send its body, so close in that case too.
         if self.is_last_request or self.awaits_continue:
             self.is_last_request = True
@@ -458,8 +461,6 @@ class Http1Downstream(Downstream):
         elif self.awaits_continue:  # the body is not wanted any more, and may never come
             self._end_exchange()
             self._lingering_close()
-        elif self.receiving and self.sid not in self.streams:
-            self.dropped = 0
 
     def _on_eof_in_request(self) -> None:
         if not self.tunnel:

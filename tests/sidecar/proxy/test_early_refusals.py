@@ -151,3 +151,22 @@ async def test_answer_arrives_if_much_of_the_body_is_read_before_it_is_written()
         respond(exchange, Response(401))
         downstream.data_received(bytes(2 * DROPPED_BYTES_MAX))
         assert await reader.readline() == REFUSED
+
+
+@pytest.mark.parametrize("size", [DROPPED_BYTES_MAX, DROPPED_BYTES_MAX + 1])
+async def test_connection_serves_further_uploads_after_a_refusal_unless_that_says_close(size):
+    async def refuse(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(SHORT.replace(b"content-length", b"connection: close\r\ncontent-length"))
+
+    async with (
+        raw_app(refuse) as app,
+        pair(app, protocol=Protocol.HTTP, app_protocol=Protocol.HTTP) as there,
+        calling(there.port) as (reader, writer),
+    ):
+        is_kept = size <= DROPPED_BYTES_MAX
+        for _ in range(3 if is_kept else 1):
+            writer.write(POST.replace(b"5000000", b"%d" % size))
+            answer = await reader.readuntil(b"\r\n\r\nno")
+            assert (answer.startswith(REFUSED), b"connection: close" not in answer) == (True, is_kept)
+            writer.write(bytes(size) if is_kept else b"")

@@ -17,6 +17,8 @@ GET = ((":method", "GET"), (":scheme", "http"), (":path", "/"), (":authority", "
 CHALLENGE = base64.b64encode(b"NTLMSSP\0\2\0\0\0" + bytes(36))
 INCOMPLETE = base64.b64encode(bytes.fromhex("a1143012a0030a0101a10b06092a864886f712010202"))
 REJECTED = base64.b64encode(bytes.fromhex("a1073005a0030a0102"))
+COMPLETED = base64.b64encode(bytes.fromhex("a181b73081b4a0030a0100a10b06092a864886f712010202"))
+KERBEROS_REPLY = base64.b64encode(bytes.fromhex("60819806092a864886f71201020202006f8188"))
 
 
 class Payroll:
@@ -94,7 +96,7 @@ async def test_login_of_three_legs_is_refused_with_its_remedy(field):
     async with _calling_payroll() as (_, own, other):
         status, body = await _ask(own, field + b" hello")
         assert status == 400
-        assert b'of its own to orders; declare its Protocol as "tcp"' in body
+        assert b'of its own to orders; carry it as TCP, by Protocol = "tcp"' in body
         assert await _ask(own, b"Authorization: NTLM admin") == (401, b"")
         assert await _ask(other) == (401, b"")
 
@@ -130,6 +132,8 @@ def test_login_that_a_rule_reads_or_sets_is_noticed():
         (b"NTLM x", [b"Basic", b"ntlm " + CHALLENGE], True),
         (b"Negotiate x", [b'Basic realm="a", Negotiate %b, NTLM' % INCOMPLETE], True),
         (b"Negotiate x", [b"Negotiate " + REJECTED], False),
+        (b"Negotiate x", [b"Negotiate " + COMPLETED], False),
+        (b"Kerberos x", [b"Kerberos " + KERBEROS_REPLY], False),
         (b"Negotiate x", [b"Negotiate", b"NTLM"], False),
         (b"Negotiate x", [b'Negotiate realm="a"'], False),
         (b"Basic x", [b"Negotiate " + INCOMPLETE], False),
