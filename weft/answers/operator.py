@@ -68,8 +68,8 @@ class Trouble(TypedDict):
     Instance: Annotated[str, "Of a sidecar or a gateway."]
     Part: Annotated[
         str,
-        "One of `disk`, `log`, `resolver`, `replica`, `jwks`, `task` and `process`. Later versions may add "
-        "more.",
+        "One of `disk`, `log`, `resolver`, `replica`, `etcd`, `jwks`, `task` and `process`. Later versions "
+        "may add more.",
     ]
     Fault: Annotated[
         str, "One of `slow`, `behind`, `failing`, `full` and `hung`. Later versions may add more."

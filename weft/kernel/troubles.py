@@ -24,6 +24,7 @@ class Part(StrEnum):
     LOG = "log"  # stderr, or another output that somebody else has to read
     RESOLVER = "resolver"
     REPLICA = "replica"  # a server's copy of the catalog
+    ETCD = "etcd"  # where a server keeps its log
     JWKS = "jwks"  # the remote keys of a JWT provider
     TASK = "task"  # a background loop that has failed, and is started again
     PROCESS = "process"  # the process itself, as other processes see it

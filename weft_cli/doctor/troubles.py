@@ -15,6 +15,7 @@ LOG = "log"
 RESOLVER = "resolver"
 REPLICA = "replica"
 PROCESS = "process"
+ETCD = "etcd"
 JWKS = "jwks"
 TASK = "task"
 FAILING = "failing"
@@ -116,6 +117,12 @@ def _part_finding(worst: Report, who: str, *, is_lagging: bool) -> Finding:
         name = worst.subject or "a name"
         text = f"the resolver of {node} {how} when {who} looks up {name}; repair or replace its name servers"
         step = Step(node, "cat /etc/resolv.conf")
+    elif (part, fault) == (ETCD, FULL):
+        text = (
+            f"etcd has used up its quota{at}, so {who} on {node} cannot write; compact and defragment it, "
+            "then run `etcdctl alarm disarm`"
+        )
+        step = Step(node, "etcdctl alarm list")
     elif (part, fault) == (JWKS, FAILING):
         text = (
             f"{who} on {node} cannot fetch the JWKS of the jwt-provider {worst.subject}, so JWTs with a key "

@@ -13,10 +13,11 @@ from weft.kernel import trust
 from weft.kernel.blocking import on_disk_or
 from weft.kernel.errors import ConfigError, WeftError
 from weft.kernel.outgoing.channels import open_channel
+from weft.kernel.troubles import TROUBLES, Fault, Part, Trouble
 from weft.pb.vendor.etcd.v3 import rpc_pb2 as pb
 from weft.pb.vendor.etcd.v3 import rpc_pb2_grpc as rpc
 
-from ...errors import TryAnotherServer
+from ...errors import DiskFull, TryAnotherServer
 from . import limits
 from .address import EtcdAddress, Tls
 from .errors import (
@@ -89,6 +90,7 @@ class Etcd:
         self._closed = False
         self._loop = asyncio.get_running_loop()
         self.history = History()
+        self.is_full = False
         self.last_contact_at = self._loop.time()  # the time of the last answer
         self.last_error: WeftError | None = None  # of the last failed call, until one succeeds
 
@@ -334,7 +336,14 @@ class Etcd:
             raise TryAnotherServer(_SHUTTING_DOWN) from None
         except grpc.aio.AioRpcError as error:
             self.last_error = self._error_of(error.code().name, error.details() or "", endpoint)
+            if isinstance(self.last_error, DiskFull):
+                self.set_full(is_full=True)
             raise self.last_error from None
+
+    def set_full(self, *, is_full: bool) -> None:
+        """Reports that etcd has used up its quota, or that it has stored a write again."""
+        self.is_full = is_full
+        TROUBLES.set_for(self, [Trouble(Part.ETCD, Fault.FULL, str(self._address))] if is_full else ())
 
     def _error_of(self, code: str, text: str, endpoint: _Endpoint) -> WeftError:
         return error_of(
@@ -347,6 +356,7 @@ class Etcd:
 
     async def close(self) -> None:
         self._closed = True
+        self.set_full(is_full=False)
         for endpoint in self._endpoints:
             await endpoint.channel.close(None)
 

@@ -106,9 +106,10 @@ class LeaderLease:
                 await self.refresh_view()
                 raise
         leader = await self.refresh_view()
-        if self.clocks.must_publish():
+        if self.clocks.must_publish() or self._etcd.is_full:  # only a write shows that etcd has room again
             with suppress(DiskFull):  # if etcd is full, the others use the time that we last published
                 await self._publish_time(self._lease)
+                self._etcd.set_full(is_full=False)
         if self.clocks.cluster.preferred_leaders():
             await self._resign()
         elif leader is None:

@@ -28,6 +28,7 @@ from registry.replica.etcd.order import Batch
 from tests.support.control_plane.catalog import intention, node, server, service, stamp
 from tests.support.other_programs.etcd import ADDRESS, OUTAGE_S, EtcdCluster, Opener, running_etcd
 from tests.support.waiting import until
+from weft.kernel.troubles import TROUBLES
 from weft.pb.catalog.v1.command_pb2 import Command
 
 pytestmark = [pytest.mark.peer("etcd"), pytest.mark.peer("etcdctl"), pytest.mark.usefixtures("each_etcd")]
@@ -180,12 +181,14 @@ async def test_a_full_etcd_refuses_writes_and_serves_reads(tmp_path: Path, opene
         assert _names(log) == set(answered)
         with pytest.raises(DiskFull):
             await log.propose(_write("refused"))
+        assert ("etcd", "full") in [trouble[:2] for trouble in TROUBLES.current()]
         etcd.kill()
         etcd.options = ("--quota-backend-bytes", str(64 * 1024 * 1024))
         etcd.restart()
         await until(lambda: _answers(log._etcd), "etcd has started again")
         await log.read_index()
         etcd.ctl("alarm", "disarm")
+        await until(lambda: "etcd" not in [trouble.part for trouble in TROUBLES.current()], "it has room")
         await log.propose(_write("after"))
         assert _names(log) == {*answered, "after"}
 

@@ -19,6 +19,8 @@ ME = Server(id="s1", address="127.0.0.1:8300")
 class SlowEtcd:
     """The server leads for as long as its first lease lasts."""
 
+    is_full = False
+
     def __init__(self) -> None:
         self.read_s, self.reads_fail = 0.0, False
         self._expires = 0.0
