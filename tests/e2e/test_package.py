@@ -86,7 +86,7 @@ def assert_web_obtains_no_other_identity_and_changes_no_rule(mesh):
 
 def test_documented_install_works_and_purge_leaves_nothing():
     with hosts(with_only_the_file) as mesh:
-        for name in ("s2", "vm2"):  # their nodes have the lower-case names
+        for name in ("s2", "vm2"):  # the agent's node gets the lower-case name, and the server's keeps this
             mesh.machine(name).run(f"hostname {name.upper()}")
         outputs = install_as_documented(mesh)
         assert len(outputs) <= 15

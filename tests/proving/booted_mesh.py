@@ -228,7 +228,7 @@ class BootedMesh:
     def ailments(self) -> list[str]:
         """Empty when the mesh is whole."""
         try:
-            voters = [it["Node"] for it in self._peers() if it["Voter"]]
+            voters = [it["Node"].lower() for it in self._peers() if it["Voter"]]
         except AssertionError as error:
             return [str(error)]
         return [f"{it.name} does not vote" for it in self.servers if it.name not in voters] or self.problems()
