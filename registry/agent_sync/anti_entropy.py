@@ -190,9 +190,11 @@ class AntiEntropy:
         self._offered.clear()
         self._woken.set()
 
-    async def request_credential(self, service: Service) -> ServerResponse:
-        """Asks a server for a new credential of a local instance. Raises NoServers, OutcomeUnknown."""
-        query = urlencode({"credential": "", **self._registrant_query(service["ID"])})
+    async def request_credential(self, service: Service, held: bytes = b"") -> ServerResponse:
+        """Asks a server for a new credential of a local instance, or to tie the one with the digest `held` to
+        the instance's token. Raises NoServers, OutcomeUnknown."""
+        wanted = {"holds": held.hex()} if held else {"credential": ""}
+        query = urlencode(wanted | self._registrant_query(service["ID"]))
         tokens = self._tokens.tokens_for_sync(service["ID"])
         return await self._request("PUT", f"{REGISTER}?{query}", tokens, register_body(self.node, service))
 

@@ -13,10 +13,19 @@ from weft.identity.credential import (
     secret_digest,
 )
 from weft.kernel.errors import ConfigError
+from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..acl.caller import Caller
+from ..catalog.command import Stamp
 from ..catalog.state import State
-from ..catalog.tables.credentials import CredentialRecord, mint_credential, read_credential, revoke_credential
+from ..catalog.tables.acl_tokens import Login
+from ..catalog.tables.credentials import (
+    CredentialRecord,
+    hand_over_credential,
+    mint_credential,
+    read_credential,
+    revoke_credential,
+)
 from ..catalog.tables.holders import login_of
 from ..catalog.tables.registrants import owns_access
 from ..catalog.tables.services import SERVICES, get_instance, split_instance_key
@@ -26,6 +35,8 @@ from ..replica.writer import Entropy, Writer
 from .errors import TokenUnknown, Unauthenticated
 
 REFUSED = "credential is not (or no longer) valid: register the service again"
+
+_Build = Callable[[Stamp, str, bytes, str, Login | None], Command]
 
 
 class Credentials:
@@ -50,13 +61,22 @@ class Credentials:
         """Replaces the instance's credential with a new one, tied to the ACL token `accessor_id`. Raises
         TokenUnknown, and the errors of Log.propose."""
         secret = new_secret(self._entropy(SECRET_ENTROPY_BYTES))
-        await run_attempts(self._writer.view, partial(self._store, instance_key, secret, accessor_id))
+        store = partial(self._store, mint_credential, instance_key, secret_digest(secret), accessor_id)
+        await run_attempts(self._writer.view, store)
         state = self._writer.view()
         addresses = self._addresses(state)[:ADDRESSES_MAX]
         trust_domain = state.cluster.trust_domain if state.cluster else ""
         return Credential(instance_key, secret, self._registry_ca_pem(), addresses, trust_domain)
 
-    async def _store(self, instance_key: str, secret: str, accessor_id: str) -> None:
+    async def hand_over(self, instance_key: str, digest: bytes, accessor_id: str) -> None:
+        """Ties the credential with this digest to the ACL token `accessor_id`. Raises NotFound if the
+        instance has another one or none, TokenUnknown, and the errors of Log.propose."""
+        row = _record_in_force(self._writer.view(), instance_key, digest)
+        if row is None or row.accessor_id != accessor_id:
+            store = partial(self._store, hand_over_credential, instance_key, digest, accessor_id)
+            await run_attempts(self._writer.view, store)
+
+    async def _store(self, build: _Build, instance_key: str, digest: bytes, accessor_id: str) -> None:
         state = self._writer.view()
         place = split_instance_key(instance_key)[1:]
         if get_instance(state, instance_key) is None:
@@ -66,11 +86,8 @@ class Credentials:
             if holder is None:
                 raise TokenUnknown("ACL not found")
             rely_on_rights(holder.conditions)
-        digest = secret_digest(secret)
         login = login_of(state, accessor_id)
-        await self._writer.propose(
-            lambda stamp: mint_credential(stamp, instance_key, digest, accessor_id, login)
-        )
+        await self._writer.propose(lambda stamp: build(stamp, instance_key, digest, accessor_id, login))
 
     async def revoke(self, instance_key: str) -> None:
         """Revokes the credential and its leaf certificates. Raises the errors of Log.propose."""

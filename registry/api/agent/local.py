@@ -15,12 +15,12 @@ from ...filter import rows as filters
 from ...identity.management import extract_token
 from ...local_services.service_definition import ServiceDefinition
 from ...local_services.sidecar_service import sidecar_id
-from ..catalog.common_parameters import CREDENTIAL
+from ..catalog.common_parameters import CREDENTIAL, HOLDS
 from ..http import can_read, parameters
 from ..http.current_caller import secret_of
 from ..http.declare import Routes
 from ..http.handling import Call
-from ..http.operation import NOT_FOUND, Rights, Sees, Text
+from ..http.operation import NOT_FOUND, Rights, Sees, Status, Text
 from ..http.origin import is_plain_http
 from ..http.permission import IN_HANDLER, PER_ROW
 from ..http.respond import JSON_TYPE, Reply
@@ -43,11 +43,14 @@ _WRITES = (ID, Rights("`service:write` on the service"), *MAY_BE_UNSAVED, NOT_FO
     ),
     _REPLACE,
     CREDENTIAL,
+    HOLDS,
     *MAY_BE_UNSAVED,
+    Status(404, Annotated[Text, "The instance lacks the credential in `holds`."]),
 )
 async def register_service(call: Call, body: Annotated[bytes, ReadLater(ServiceDefinition)]) -> Reply:
     """Register a service instance."""
     replace = _REPLACE.of(call.query)
+    held = HOLDS.of(call.query)
     # Drop the saved tokens of instances that are gone, for example after a critical check removed them.
     await call.parts.tokens.prune()
     key = await call.parts.agent.register(
@@ -70,6 +73,8 @@ async def register_service(call: Call, body: Annotated[bytes, ReadLater(ServiceD
     )
     configs = (parse_object(row.proxy.config_json, "Proxy.Config") for row in rows if row and row.proxy)
     header = warning_header([": ".join(remark) for config in configs for remark in ignored_config(config)])
+    if held:
+        await call.parts.credentials.hand_over(key, held, call.caller.accessor_id)
     if not CREDENTIAL.of(call.query):
         return Reply(headers=header)
     credential = await call.parts.credentials.mint(key, call.caller.accessor_id)

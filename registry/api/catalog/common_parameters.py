@@ -1,10 +1,12 @@
 """The parameters and rights that several routes of the catalog share."""
 
+import re
 from dataclasses import replace
 
 from ...filter.fields import Struct
 from ..http import parameters
 from ..http.declare import Option
+from ..http.errors import BadRequest
 from ..http.operation import Sees
 from ..http.query import Query
 from ..http.route import PeerScope
@@ -15,9 +17,22 @@ def _read_pairs(query: Query, name: str) -> dict[str, str]:
     return {key: value for key, _, value in pairs}
 
 
+def _read_digest(query: Query, name: str) -> bytes:
+    text = query.text(name)
+    if not re.fullmatch("([0-9a-f]{64})?", text):
+        raise BadRequest(f"Invalid {name}: the parameter must be the hex digest of a credential")
+    return bytes.fromhex(text)
+
+
 NODE = parameters.text("node", "The node's name.")
 SERVICE = parameters.text("service", "The service's name.")
 CREDENTIAL = parameters.flag("credential", "Also create the instance's credential. It cannot be read again.")
+HOLDS = parameters.Parameter(
+    "holds",
+    "For supervisors. The digest of the instance's credential, which then belongs to this token.",
+    str,
+    _read_digest,
+)
 NEAR = parameters.text("near", "Sort by the distance from this node. `_agent` is the node that is asked.")
 NODE_META = parameters.Parameter(
     "node-meta", "Only nodes with this `KEY:VALUE`. All must match.", list[str], _read_pairs

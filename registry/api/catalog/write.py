@@ -47,7 +47,7 @@ from ..http.operation import Header, Rights, Status, Text
 from ..http.permission import IN_HANDLER
 from ..http.respond import JSON_TYPE, Reply
 from . import bodies, permission
-from .common_parameters import CREDENTIAL
+from .common_parameters import CREDENTIAL, HOLDS
 
 ROUTES = Routes("catalog")
 _CODES = parameters.text("codes", "For agents. The `Code` of each check, in order and separated by commas.")
@@ -97,10 +97,11 @@ class CatalogDeregistration(TypedDict):
     ),
     _CODES,
     CREDENTIAL,
+    HOLDS,
     _REGISTRANT,
     _RESUME,
     Header(REGISTRANT_HEADER),
-    Status(404, Annotated[Text, "A check names an unknown instance."]),
+    Status(404, Annotated[Text, "A check names an unknown instance, or it lacks the credential in `holds`."]),
 )
 async def register(call: Call, body: CatalogRegistration) -> Reply:
     """Register a node, an instance and checks.
@@ -116,6 +117,9 @@ async def register(call: Call, body: CatalogRegistration) -> Reply:
     wants_credential = CREDENTIAL.of(call.query)
     if wants_credential and not services:
         raise BadRequest("Missing service: ?credential requires a service instance")
+    held = HOLDS.of(call.query)
+    if held and not services:
+        raise BadRequest("Missing service: ?holds requires a service instance")
     state = call.parts.log.view()
     _refuse_removed_agent(call, state, row.name)
     row = _node_to_register(row, state, skip=body["SkipNodeUpdate"])
@@ -137,6 +141,9 @@ async def register(call: Call, body: CatalogRegistration) -> Reply:
             stamp, row, services, bound, resumed_digest=digest, registrant=registrant
         )
     )
+    if held:
+        holder = _obtained_by(caller, state, services[0])
+        await call.parts.credentials.hand_over(services[0].instance_key, held, holder)
     if not wants_credential:
         return call.json(True, {REGISTRANT_HEADER: registrant.accessor_id} if registrant else None)
     accessor_id = _obtained_by(caller, state, services[0])
@@ -145,7 +152,7 @@ async def register(call: Call, body: CatalogRegistration) -> Reply:
 
 
 def _registrant(call: Call, caller: Caller, state: State, node: str) -> Registrant | None:
-    """Describes the caller if an agent passes its registration on, or if it asks for a credential.
+    """Describes the caller if an agent passes its registration on, or if it takes a credential.
 
     Other rows of the catalog are data, which stay whatever becomes of their writer's token.
     """
@@ -153,7 +160,8 @@ def _registrant(call: Call, caller: Caller, state: State, node: str) -> Registra
     proof, _, code = _REGISTRANT.of(call.query).partition(".")
     if code and access.is_vouched(node, proof, code):
         return access.registrant(caller, proof)
-    if CREDENTIAL.of(call.query):  # an agent removes by itself what it has not registered
+    # An agent removes by itself what it has not registered.
+    if CREDENTIAL.of(call.query) or HOLDS.of(call.query):
         return access.registrant(caller, "", may_end=(node,) not in state[MEMBERS])
     return None
 

@@ -74,6 +74,8 @@ class Minter(Protocol):
 
     async def mint(self, instance_key: str, accessor_id: str) -> Credential: ...
 
+    async def hand_over(self, instance_key: str, digest: bytes, accessor_id: str) -> None: ...
+
 
 @dataclass(frozen=True, slots=True)
 class ServerDependencies:

@@ -1,6 +1,6 @@
 """Credentials of service instances. Ending a credential revokes the leaf certificates issued for it."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -65,6 +65,20 @@ def mint_credential(
     return command
 
 
+def hand_over_credential(
+    stamp: Stamp, instance_key: str, digest: bytes, accessor_id: str, login: Login | None = None
+) -> Command:
+    """Ties the instance's credential to another token. Its secret and its leaves stay valid.
+
+    Fails with NotFound unless `digest` is the credential's.
+    """
+    command = new_command(stamp)
+    command.hand_over_credential.CopyFrom(
+        mint_credential(stamp, instance_key, digest, accessor_id, login).mint_credential
+    )
+    return command
+
+
 def revoke_credential(stamp: Stamp, instance_key: str) -> Command:
     """Withdraws an instance's credential and revokes its leaves; the instance stays registered."""
     command = new_command(stamp)
@@ -104,6 +118,15 @@ def _apply_mint_credential(draft: Draft, command: command_pb2.MintCredential) ->
             command.instance_key, command.digest, draft.now_ms, command.accessor_id, login_from_pb(command)
         ),
     )
+    return ""
+
+
+@handles("hand_over_credential")
+def _apply_hand_over_credential(draft: Draft, command: command_pb2.MintCredential) -> str:
+    row = draft.state[CREDENTIALS].get((command.instance_key,))
+    if not row or row.digest != command.digest:
+        raise NotFound(f"instance {command.instance_key[:128]!r} does not have this credential")
+    draft.put(CREDENTIALS, replace(row, accessor_id=command.accessor_id, login=login_from_pb(command)))
     return ""
 
 

@@ -23,7 +23,7 @@ from registry.identity.errors import Unauthenticated
 from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, guarded_registry
 from tests.support.control_plane.local_agent import joined_agent, quick_leases
 from tests.support.waiting import until
-from weft.identity.credential import Credential
+from weft.identity.credential import Credential, secret_digest
 from weft.kernel.files import read_token, write_private
 from weft.protocol.machines import KEY_FILE, local_secret
 
@@ -313,6 +313,32 @@ async def test_deletion_that_keeps_ends_no_instance(site):
     await site.delete(token, "?credentials=keep")
     await site.sync()
     assert site.accepts(credential)
+
+
+async def register_holding(site, token, secret):
+    query = f"?holds={secret_digest(secret).hex()}" if secret else ""
+    return (await site.machine.client.call("PUT", REGISTER + query, WEB, X_Consul_Token=token["SecretID"]))[0]
+
+
+async def test_holder_of_a_credential_hands_it_to_a_new_token(site):
+    old = await site.person()
+    new = await site.person()
+    credential = await site.deploy(old["SecretID"])
+    assert await register_holding(site, new, credential.secret) == 200
+    await site.delete(old)
+    assert site.accepts(credential) and site.instances() == {"web", "web-sidecar-proxy"}
+    await site.delete(new)
+    assert not (site.accepts(credential) or site.instances())
+
+
+@pytest.mark.parametrize(("secret", "status"), [("", 200), ("another", 404)])
+async def test_registration_by_another_token_does_not_save_a_thiefs_credential(site, secret, status):
+    leaked = await site.person()
+    credential = await site.deploy(leaked["SecretID"])
+    assert await register_holding(site, await site.person(), secret) == status
+    await site.sync()
+    await site.delete(leaked, "?credentials=revoke")
+    assert not site.accepts(credential)
 
 
 async def test_listed_instance_belongs_to_its_machine(site):
