@@ -180,7 +180,7 @@ def watched_sidecar(message: Message) -> Mock:
     message.patch.setattr(sidecar_process, "get_admin_json", lambda *_: page)
     message.patch.setattr(sidecar_process, "next_tick", AsyncMock(side_effect=[None, EOFError]))
     message.patch.setattr(sidecar_process, "RECONNECT_TIMEOUT_S", 0)
-    sidecar = Mock(ready_file=Path("ready"), is_serving=AsyncMock(return_value=True))
+    sidecar = Mock(ready_file=Path("ready"), is_serving=AsyncMock(return_value=True), _has_ended=False)
     registration = Mock(detect_outage=lambda: None)
     with suppress(EOFError):
         asyncio.run(

@@ -214,7 +214,7 @@ def test_instances_outlive_their_token_and_then_a_crash_and_a_restart(site, web,
     eventually(lambda: not any(map(site.server.knows, services)), "both are deregistered")
 
 
-def test_running_service_moves_to_its_local_secret_and_ends_with_its_entry(site, web, tmp_path, capsys):
+def test_running_service_moves_to_its_local_secret_and_leaves_with_its_entry(site, web, tmp_path, capsys):
     token = site.server.ok("PUT", "/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "moved"}]})
     port = free_port()
     flags = ("--service=moved", f"--port={port}", f"--state-dir={tmp_path}", "--drain-timeout=0")
@@ -233,6 +233,9 @@ def test_running_service_moves_to_its_local_secret_and_ends_with_its_entry(site,
         assert run(["machine", "remove", "vm", "moved", site.address, f"--token={TOKEN}"]) == 0
         assert name_at(upstream) == ""
         output.expect("weft machine add vm moved")
+        new = site.server.ok("PUT", "/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "moved"}]})
+        assert send(tmp_path, Update({}, new["SecretID"])) is UpdateOutcome.APPLIED
+        await_call(web, "moved")
 
 
 def test_named_user_runs_only_what_root_has_given_it(tmp_path):

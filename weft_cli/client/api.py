@@ -122,6 +122,7 @@ class ApiClient:
             login_store.token_for(self.registry), f"login file {login_store.file()}"
         )
         self.uses_login = bool(self._token and not token)  # the token is that of `weft login`
+        self.token_file: Path | None = None  # from which a command's options have read the token
         self.local_secret: LocalSecret | None = None  # goes before the token, if it is found
         self._awaits_start = is_local(self.registry)
         self._is_filtered = False  # ACLs have removed rows from a response
@@ -438,6 +439,7 @@ def _registry_options[F: Callable[..., Any]](
                 else:
                     root = context.meta.get("ca_file") or _first_env_value(ROOT_VARIABLES)
                     clients = [ApiClient(address or ADDRESS_DEFAULT, _token(context), root)]
+                    clients[0].token_file = _token_file(*_token_flags(context))
                 context.meta[CLIENT_KEY] = clients[0]
                 return clients
             except WeftError as error:
@@ -523,6 +525,7 @@ def _named_clients(
         elif not secret and cluster.login_at:
             secret = login_store.token_for(cluster_store.find(cluster.login_at).address)
         clients.append(ApiClient(cluster.address, secret, ca_file or cluster.ca_file, cluster=name))
+        clients[-1].token_file = Path(path) if (path := file or cluster.token_file) and not token else None
         clients[-1].uses_login |= bool(secret and not given and not cluster.token_file)
     return clients
 
@@ -577,18 +580,27 @@ def from_environment(*, timeout_s: float = TIMEOUT_S) -> ApiClient:
 
 def _token(context: click.Context) -> str:
     """Returns the ACL token from --token, --token-file or else the environment. Raises ConfigError."""
-    return _resolve_token(context.meta.get("token", ""), context.meta.get("token_file", ""))
+    return _resolve_token(*_token_flags(context))
+
+
+def _token_flags(context: click.Context) -> tuple[str, str]:
+    return context.meta.get("token", ""), context.meta.get("token_file", "")
 
 
 def _resolve_token(token: str, file: str) -> str:
+    if path := _token_file(token, file):
+        return read_token(path)
     if token:
         return parse_token_text(token, "--token")
-    if file:
-        return read_token(Path(file))
-    if token := _first_env_value(TOKEN_VARIABLES):
-        return parse_token_text(token, " or ".join(TOKEN_VARIABLES))
-    path = _first_env_value(TOKEN_FILE_VARIABLES)
-    return read_token(Path(path)) if path else ""
+    return parse_token_text(_first_env_value(TOKEN_VARIABLES), " or ".join(TOKEN_VARIABLES))
+
+
+def _token_file(token: str, file: str) -> Path | None:
+    """Returns the file that gives the token. A flag overrides a variable, and a token overrides a file."""
+    if token or (not file and _first_env_value(TOKEN_VARIABLES)):
+        return None
+    path = file or _first_env_value(TOKEN_FILE_VARIABLES)
+    return Path(path) if path else None
 
 
 def token_variable() -> str:

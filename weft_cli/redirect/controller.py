@@ -44,6 +44,14 @@ class RedirectController:
             self._session.close()
             raise
 
+    @property
+    def is_guarding(self) -> bool:
+        """Whether the kernel surely has the rules by which no call to the mesh leaves in the clear."""
+        return self._session.is_alive() and self._wanted == self._loaded
+
+    def process_groups(self) -> set[int]:
+        return {self._session.pid} if self._session.is_alive() else set()
+
     def update(self) -> bool:
         """Turns the redirect on if the sidecar listens, and off otherwise.
 
@@ -83,11 +91,6 @@ class RedirectController:
                     await has_news.wait()
         finally:
             loop.remove_reader(self._feed.fileno())
-
-    async def watch_sidecar(self) -> None:
-        while True:
-            self.update()
-            await self.pause()
 
     def close(self) -> None:
         """Ends the redirect, but keeps the guard table, whose rules then reject mesh connections.

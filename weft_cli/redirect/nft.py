@@ -42,6 +42,10 @@ class NftSession:
             process_group=0,  # shields nft from Ctrl-C, so the rules stay while the application drains
         )
 
+    @property
+    def pid(self) -> int:
+        return self._process.pid
+
     def is_alive(self) -> bool:
         return self._process.poll() is None
 

@@ -51,10 +51,12 @@ class Program:
 class Application:
     """The user's program with all its descendant processes. Only one may exist, since it reaps all children.
     Create it on the running loop, before installing handlers for the signals in `FORWARDED` and before
-    raising the limit on open files."""
+    raising the limit on open files. `helpers` returns the process groups of our other children."""
 
-    def __init__(self, program: Program) -> None:
+    def __init__(self, program: Program, helpers: Callable[[], set[int]] = set) -> None:
         self._program = program
+        self._helpers = helpers
+        self._frozen: set[int] = set()  # process groups
         self.name = Path(program.command[0]).name
         self.is_started = False
         self.is_cut_short = False  # our stop signal ended the application or one of its leftover processes
@@ -123,6 +125,20 @@ class Application:
             pids = [self._process.pid]
         signal_each(pids, number)
 
+    def freeze(self) -> None:
+        """Suspends all its processes until `thaw`, unless they are stopping. Repeat it to keep them so."""
+        if self._kill_at < math.inf:
+            return
+        self._frozen.add(self._process.pid)
+        signal_group(self._process.pid, signal.SIGSTOP)  # first, because the search below may fail
+        for group in {process.group for process in process_tree.walk(self._processes())} - own_groups():
+            self._frozen.add(group)
+            signal_group(group, signal.SIGSTOP)
+
+    def thaw(self) -> None:
+        while self._frozen:
+            signal_group(self._frozen.pop(), signal.SIGCONT)
+
     async def wait_for_exit(self) -> int:
         """Waits for the application's main process. Returns its exit code, or 128 + N after signal N."""
         await self._exited.wait()
@@ -150,6 +166,7 @@ class Application:
         """Sends the stop signal and waits for all processes, or kills them after the timeout.
         Returns the exit code; death by the stop signal counts as 0. Several tasks may wait here.
         """
+        self.thaw()
         if self._kill_at == math.inf and self._exited.is_set() and self._processes():
             self.is_cut_short = self._process.returncode == 0
         self._kill_at = min(self._kill_at, time.monotonic() + self._program.stop_timeout_s)
@@ -254,7 +271,7 @@ class Application:
         return True
 
     def _processes(self) -> list[process_tree.Process]:
-        others = self._foreign | own_groups()
+        others = self._foreign | own_groups() | self._helpers()
         return [child for child in process_tree.children() if child.group not in others]
 
     def _reap(self) -> None:
@@ -264,7 +281,7 @@ class Application:
                 self._exited.set()
             elif pid in self._orphans and not self._is_by_stop_signal(code):
                 self._failure = self._failure or code
-        if not self._exited.is_set():
+        if not (self._exited.is_set() or self._frozen):
             with contextlib.suppress(ChildProcessError):  # the process has just exited
                 if stopped := os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WNOHANG):
                     self._terminal.on_suspended(stopped.si_status)

@@ -25,6 +25,7 @@ SILENT_S = 10.0  # how long an application may start before a warning
 STARTS_MAX = 3  # attempts to start a sidecar that has never served
 STEADY_S = 5.0  # a sidecar that ran this long restarts without a pause
 RETRY_DELAY_S = 1.0  # that pause
+CALM_S = 5.0  # the pause after a refusal, which only an operator can end
 USAGE_ERROR = 2  # the exit code
 NOTICE_S = 1.0  # the time for callers, including peers, to learn that an instance is leaving
 CLOSING_S = 5.0  # the longest maintenance for callers without another instance, whose calls wait for 10 s
@@ -64,6 +65,13 @@ class AfterExit(NamedTuple):
     delay_s: float = 0.0
 
 
+class Retry(NamedTuple):
+    """What follows a failed step. `is_news`: the log does not have this cause yet."""
+
+    delay_s: float
+    is_news: bool
+
+
 class Spare(Enum):
     """Which callers have another instance, as far as the registry tells."""
 
@@ -101,7 +109,10 @@ class Core:
         self._exits = 0
         self._rejections = 0  # exits in a row with USAGE_ERROR
         self._sidecar: Mapping[str, Any] | None = None  # its `/ready`; None while it is ready and connected
+        self._obstacle = ""  # why no new sidecar starts
+        self._is_registration_refused = False
         # the application
+        self.redirect_problem = ""
         self.verdict = HealthResult(is_healthy=False)
         self._noted: HealthResult | None = None  # the last verdict that no start or drain has explained
         self._exposed: tuple[str, ...] = ()
@@ -111,6 +122,9 @@ class Core:
         self._reported: HealthResult | None = None
         self._reported_at = -math.inf
         self.report_error = ""
+        self._is_report_refused = False
+        self._tried_token = ""  # what the token file had at the last attempt to change the token
+        self._tried_token_at = -math.inf
         self.must_resume = False  # register again, because the registry's record may be missing or outdated
         # the drain
         self.is_drained = False  # the application's unit is stopping, or has stopped
@@ -173,8 +187,7 @@ class Core:
     def on_sidecar_exit(self, code: int, ran_s: float, *, is_credential_old: bool) -> AfterExit:
         self._exits += 1
         self._rejections = self._rejections + 1 if code == USAGE_ERROR else 0
-        # Settings that have served are hardly wrong. The sidecar may only have missed a temporary file.
-        if self._rejections >= (1 if self.phase is Phase.WAITING else STARTS_MAX):
+        if self._rejections and self.phase is Phase.WAITING:
             return AfterExit("the sidecar rejected its settings")
         if not self.is_owner:
             return AfterExit("the new sidecar failed to start")
@@ -183,10 +196,38 @@ class Core:
                 return AfterExit("the gateway failed to start")
             if self.phase is Phase.WAITING and self._exits >= STARTS_MAX:
                 return AfterExit("the sidecar failed to start")
+        if self._rejects_settings:
+            return AfterExit(delay_s=CALM_S)
         return AfterExit(delay_s=RETRY_DELAY_S if ran_s < STEADY_S else 0.0)
+
+    @property
+    def _rejects_settings(self) -> bool:
+        """Settings that have served are hardly wrong. A sidecar may only have missed a temporary file."""
+        return self._rejections >= STARTS_MAX
+
+    def on_restart_failed(self, error: str, *, is_refusal: bool) -> Retry | None:
+        """The next sidecar has got no credential, or no process. None: the supervisor ends with that error,
+        which it does only if no sidecar has served."""
+        if self.phase is Phase.WAITING:
+            return None
+        is_news = error != self._obstacle
+        self._obstacle = error
+        self._is_registration_refused = is_refusal
+        return Retry(CALM_S if is_refusal else RETRY_DELAY_S, is_news)
+
+    def on_restart_goes_on(self) -> None:
+        self._obstacle = ""
+        self._is_registration_refused = False
+        self._reported_at = -math.inf  # a check that was registered anew is critical
+
+    @property
+    def has_calls_to_drain(self) -> bool:
+        return not (self.is_drained or self._obstacle)
 
     def on_sidecar_state(self, state: Mapping[str, Any] | None) -> None:
         """`state` is the sidecar's `/ready`, {} without an answer, or None if it is ready and connected."""
+        if state is None:
+            self._rejections = 0
         self._sidecar = state if self.phase is Phase.READY else None
 
     @property
@@ -198,6 +239,33 @@ class Core:
         is_cut_off = bool(self.report_error) or self._sidecar is not None
         has_failed = self.phase is Phase.READY and is_cut_off and not self.verdict.is_healthy
         return self.is_outage or self._serves_on or has_failed
+
+    def on_redirect_failed(self, error: str) -> Retry:
+        is_news = error != self.redirect_problem
+        self.redirect_problem = error
+        return Retry(RETRY_DELAY_S, is_news)
+
+    def on_redirect_works(self) -> None:
+        self.redirect_problem = ""
+
+    # --- the token ---
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the registry refuses the token in use, so that another one is worth looking for."""
+        return self._is_registration_refused or self._is_report_refused
+
+    def must_try_token(self, in_file: str, now: float, *, has_news: bool) -> bool:
+        """`in_file` is the token file's new token, or "". It is tried at once, and all else at a calm pace.
+
+        `has_news`: there is such a token, or the credential still belongs to an earlier one.
+        """
+        is_due = in_file not in ("", self._tried_token) or now - self._tried_token_at >= CALM_S - WATCH_S / 2
+        return is_due and (has_news or self.is_refused)
+
+    def on_token_tried(self, in_file: str, now: float) -> None:
+        self._tried_token = in_file
+        self._tried_token_at = now
 
     # --- checks and reports ---
 
@@ -225,7 +293,12 @@ class Core:
         return WATCH_S if self.verdict.is_healthy or self.verdict.host else POLL_S
 
     def must_report(self, now: float) -> bool:
-        """Whether the verdict has changed, the check's TTL needs a renewal, or a drain waits for its end."""
+        """Whether the verdict has changed, the check's TTL needs a renewal, or a drain waits for its end.
+
+        An instance that may not register reports nothing, so that it leaves the catalog.
+        """
+        if self._is_registration_refused:
+            return False
         is_due = now - self._reported_at >= REPORT_S - WATCH_S / 2  # a tick may come a little early
         return is_due or self.verdict != self._reported or self.must_end_maintenance
 
@@ -233,9 +306,11 @@ class Core:
         self._reported = verdict
         self._reported_at = now
         self.report_error = ""
+        self._is_report_refused = False
 
-    def on_report_failed(self, error: str) -> None:
+    def on_report_failed(self, error: str, *, is_refusal: bool = False) -> None:
         self.report_error = error
+        self._is_report_refused = is_refusal
 
     def on_forgotten(self) -> None:
         """The agent no longer knows the instance, and no server could give it a new credential."""
@@ -317,6 +392,10 @@ class Core:
         sidecar = self._sidecar
         if self.stop_signal:
             return STOPPING, ""
+        if self._obstacle:
+            return OUT_OF_SERVICE, self._obstacle
+        if self._rejects_settings:
+            return OUT_OF_SERVICE, "its sidecar rejects its settings; see its log"
         if self.phase is not Phase.READY:
             return STARTING, self._waits_for or ("" if self.verdict.is_healthy else self.verdict.note)
         if is_sidecar_frozen:

@@ -35,6 +35,7 @@ class CredentialFile:
         self._copy: Path | None = None
         self._copied_addresses: tuple[str, ...] = ()  # older than the current ones after a failed write
         self._problem = ""  # the problem that was logged last
+        self._is_refused = False  # since the last registration
         self.path = path
         self.instance_key = ""  # empty until there is a credential
         self.is_old = False  # the credential is from an earlier run, and may be revoked
@@ -74,8 +75,19 @@ class CredentialFile:
         assert self._current is not None
         return self._current.to_json().decode()
 
+    @property
+    def must_hand_over(self) -> bool:
+        """Whether the credential may still belong to an earlier token than the one in use."""
+        return self._registration.credential_token != self._registration.api.token
+
+    async def hand_over(self, sidecar_port: int) -> None:
+        """Raises ApiError, Unavailable."""
+        assert self._current is not None
+        await asyncio.to_thread(self._registration.hand_over, sidecar_port, self._current)
+
     async def replace(self) -> None:
-        """Gets a credential for the next sidecar, or keeps the old one in an outage. Raises ApiError."""
+        """Gets a credential for the next sidecar. In an outage it keeps the old one, unless the last answer
+        was a refusal. Raises ApiError."""
         while (failure := await self._try_register()) and not await self._is_usable():
             if str(failure) != self._problem:
                 log.warning("instance registration failed; retrying", error=str(failure))
@@ -140,6 +152,7 @@ class CredentialFile:
                 raise
             if saved and await asyncio.to_thread(registration.trust_domain) not in ("", saved.trust_domain):
                 return Unavailable("the registry belongs to another cluster, or is not restored yet")
+            self._is_refused = True
             if registration.api.local_secret:  # the refusal or its hint says what to do
                 raise
             remedy = f"give a token that may register {registration.instance.service}"
@@ -147,14 +160,15 @@ class CredentialFile:
         await self._keep(credential)
         self.instance_key = credential.instance_key
         self.is_old = False
+        self._is_refused = False
         self._problem = ""
         return None
 
     async def _is_usable(self) -> bool:
-        """Whether the saved credential names this node. After a clone or a rename, it does not."""
+        """Whether the saved credential may be in force, and names this node, which a clone's does not."""
         saved = self._current
         node = await self._node()
-        if saved is None or node not in ("", saved.instance_key.split("/")[1]):
+        if saved is None or self._is_refused or node not in ("", saved.instance_key.split("/")[1]):
             return False
         self.instance_key = saved.instance_key
         return True

@@ -65,7 +65,7 @@ class Drain:
     async def before_end(self, *, stops_application: bool, may_restart: bool = False) -> None:
         self._may_restart = may_restart
         instance = self._registration.instance
-        takes_calls = not self._core.is_drained and (instance.port or instance.kind)
+        takes_calls = self._core.has_calls_to_drain and (instance.port or instance.kind)
         if not (self._sidecar.is_started and self._timeout_s):
             return
         began = time.monotonic()
@@ -90,7 +90,7 @@ class Drain:
         Does nothing if the application no longer listens: it has no requests, and can restart without delay.
         """
         port = self._registration.instance.port
-        may_have_requests = port and self._timeout_s and not self._core.is_drained
+        may_have_requests = port and self._timeout_s and self._core.has_calls_to_drain
         if not (may_have_requests and (await check_listening(port)).is_healthy):
             return
         self._core.on_unit_stops()

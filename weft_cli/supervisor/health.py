@@ -74,6 +74,10 @@ class Health:
     ) -> HealthResult:
         """`amend` may hold back an application that passes the checks."""
         instance = self._registration.instance
+        if problem := self._core.redirect_problem:
+            return HealthResult(
+                is_healthy=False, note=f"its redirect has failed: {problem}", is_misconfigured=True
+            )
         if instance.kind:
             return HealthResult(self._sidecar.ready_file.exists())
         if not instance.port:
@@ -127,7 +131,7 @@ class Health:
             if str(error) != self._refusal:
                 log.warning("failed to report the instance's health", error=str(error))
             self._refusal = str(error)
-            self._core.on_report_failed(str(error))
+            self._core.on_report_failed(str(error), is_refusal=error.status == 403)
             if error.status == 404:
                 await self._register_again()
         except Unavailable:

@@ -58,7 +58,7 @@ class Replacement:
 
 
 def inheritance(
-    registration: Registration, credential: CredentialFile, core: Core, discovery: str = ""
+    registration: Registration, credential: CredentialFile, core: Core, file_token: str, discovery: str = ""
 ) -> Inheritance:
     """Returns the state that the old supervisor hands to the new one: registration, credential and drain."""
     instance = registration.instance
@@ -77,6 +77,8 @@ def inheritance(
         is_outage=core.is_outage,
         own_maintenance=core.own_maintenance,
         discovery=discovery,
+        file_token=file_token,
+        must_hand_over=credential.must_hand_over,
     )
 
 
@@ -95,6 +97,7 @@ async def inherit(state_dir: Path, registration: Registration, core: Core) -> In
         instance, address=old.address, sidecar_port=old.sidecar_port, local_address=old.local_address
     )
     registration.adopt(kept, old.token)
+    registration.credential_token = None if old.must_hand_over else old.token
     core.on_inherited(is_drained=old.is_drained, is_outage=old.is_outage, own_maintenance=old.own_maintenance)
     return old
 

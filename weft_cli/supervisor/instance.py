@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import orjson
 
 from weft.host.own_address import address_family, source_address_for
-from weft.identity.credential import ADDRESSES_HEADER, ADDRESSES_MAX, Credential
+from weft.identity.credential import ADDRESSES_HEADER, ADDRESSES_MAX, Credential, secret_digest
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from weft.kernel.limits import SIDECAR_PORTS
 from weft.protocol.check_outputs import is_expired
@@ -175,6 +175,7 @@ class Registration:
         self.api = api.without_waiting()
         self.instance = instance
         self.is_local = is_local(api.registry)
+        self.credential_token: str | None = None  # whose deletion revokes the credential, if that is known
         self._is_new = True
         self._writing = threading.Lock()  # so that an older definition cannot overtake a newer one
         self._reporting = threading.Lock()  # the same for reports
@@ -207,18 +208,21 @@ class Registration:
         except WeftError:
             return False
 
-    def update(self, instance: Instance, token: str) -> None:
+    def update(self, instance: Instance, token: str | None = None) -> None:
         """Replaces the registration. Its health, its maintenance and the sidecar's credential stay."""
-        api = self.api.with_token(token).without_waiting()
         with self._writing:
+            api = self._client_with(token)
             api.call("PUT", "/v1/agent/service/register", {}, instance.definition())
             _write_further_rows(api, instance, self.instance.further_rows)
             self.instance = instance
             self.api = api
 
+    def _client_with(self, token: str | None) -> ApiClient:
+        return self.api if token is None else self.api.with_token(token).without_waiting()
+
     def adopt(self, instance: Instance, token: str) -> None:
         """Takes over the old supervisor's registration in a hot restart. Any maintenance mode stays on."""
-        self.api = self.api.with_token(token).without_waiting()
+        self.api = self._client_with(token)
         self.instance = instance
         self._is_new = False
 
@@ -227,18 +231,33 @@ class Registration:
         with self._writing:
             body = self.instance.definition()
             answer = self.api.call("PUT", "/v1/agent/service/register", {"credential": ""}, body)
+            self.credential_token = self.api.token
             self._restore_further_rows(self.api)
         self._end_earlier_drain()
         return Credential.from_json(orjson.dumps(answer))
 
-    def resume(self, sidecar_port: int) -> None:
-        """Registers the instance with the port of its running sidecar. The credential stays valid."""
+    def resume(self, sidecar_port: int, token: str | None = None) -> None:
+        """Registers the instance with the port of its running sidecar. The credential stays valid.
+
+        `token` replaces the one in use, unless the registry refuses it.
+        """
         with self._writing:
-            instance = replace(self.instance, sidecar_port=self.instance.sidecar_port or sidecar_port)
-            api = self.api.fresh_copy(SHORT_TIMEOUT_S)
-            api.call("PUT", "/v1/agent/service/register", {}, instance.definition())
-            self._restore_further_rows(api)
+            api = self._client_with(token)
+            self._register_running(api.fresh_copy(SHORT_TIMEOUT_S), sidecar_port, {})
+            self.api = api
+            self._restore_further_rows(api.fresh_copy(SHORT_TIMEOUT_S))
         self._end_earlier_drain()
+
+    def hand_over(self, sidecar_port: int, credential: Credential) -> None:
+        """Ties the running sidecar's credential to the token in use, so that no other one can revoke it."""
+        with self._writing:
+            query = {"holds": secret_digest(credential.secret).hex()}
+            self._register_running(self.api.fresh_copy(SHORT_TIMEOUT_S), sidecar_port, query)
+            self.credential_token = self.api.token
+
+    def _register_running(self, api: ApiClient, sidecar_port: int, query: dict[str, str]) -> None:
+        instance = replace(self.instance, sidecar_port=self.instance.sidecar_port or sidecar_port)
+        api.call("PUT", "/v1/agent/service/register", query, instance.definition())
 
     def _restore_further_rows(self, api: ApiClient) -> None:
         """A refusal must not keep the instance from starting. The next `update` then tries again."""

@@ -44,9 +44,7 @@ class LiveSettings:
         """Registers what `changed` makes of the instance. Raises ApiError, Unavailable."""
         registration = self._registration
         async with self._registering:
-            await asyncio.to_thread(
-                registration.update, changed(registration.instance), registration.api.token
-            )
+            await asyncio.to_thread(registration.update, changed(registration.instance))
 
     async def apply(self, update: Update) -> UpdateOutcome:
         """Applies new settings and a new token to the running instance, unless they need a restart.

@@ -69,8 +69,12 @@ class SidecarProcess:
         return self._process.pid if self._process else 0
 
     @property
+    def _has_ended(self) -> bool:
+        return self._process is not None and self._process.has_ended
+
+    @property
     def is_frozen(self) -> bool:
-        return self._process is not None and is_stopped(self._process.pid)
+        return not self._has_ended and self._process is not None and is_stopped(self._process.pid)
 
     async def is_serving(self) -> bool:
         return await asyncio.to_thread(self.ready_file.exists)
@@ -175,7 +179,7 @@ class SidecarProcess:
             self.is_app_frozen = not_ready_code(state) is Code.APP_FROZEN
             core.on_sidecar_state(state)
             is_serving = await self.is_serving()
-            if state.get("registry_connected", is_serving):
+            if self._has_ended or state.get("registry_connected", is_serving):
                 replace_at = math.inf
                 continue
             await credential.refresh_server_addresses()

@@ -3,13 +3,15 @@
 The supervisor registers the instance, starts the sidecar, waits for the upstreams and starts the application.
 It then reports to the registry whether the application is ready. On a signal, it drains the
 instance, stops both processes and deregisters. It restarts a sidecar that dies. When the application exits,
-it stops everything.
+it stops everything. Once a sidecar has served, a failure only takes the instance out of service, and the
+failed step is repeated.
 
 Without an application, it serves the control socket of `updates`. Through it, the application's systemd unit
 requests a drain, and `systemctl reload` requests a hot restart (`hot_restart`).
 
 This module is the driver of `core`, which has the state and decides. It orders the steps, and
-`sidecar_process`, `application`, `health`, `drain`, `upstream_sockets` and `live_settings` do them.
+`sidecar_process`, `application`, `health`, `drain`, `upstream_sockets`, `live_settings` and `token_follower`
+do them.
 """
 
 import asyncio
@@ -17,7 +19,7 @@ import contextlib
 import os
 import signal
 import time
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -33,13 +35,14 @@ from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft.kernel.saver import save_ready_file, saver_of
 from weft.kernel.troubles import TROUBLES
 
+from ..client.api import ApiError
 from ..client.dev_mesh import is_dev_mesh
 from . import exposure, hot_restart, status, updates
 from .application import FORWARDED, Application, Program
 from .application_check import Checks
 from .child_process import SIGNALLED, reap
 from .claim import Claim
-from .core import CUT_OFF, IN_SERVICE, RETRY_DELAY_S, WATCH_S, Core, HealthResult, Phase
+from .core import CUT_OFF, IN_SERVICE, WATCH_S, Core, HealthResult
 from .credential import CredentialFile
 from .drain import Drain
 from .fork import Fork
@@ -48,6 +51,7 @@ from .instance import Registration
 from .live_settings import LiveSettings, Reread
 from .sidecar_process import SidecarProcess
 from .status import Status
+from .token_follower import TokenFollower
 from .updates import Reply, Request, Step, Update, UpdateOutcome
 from .upstream_readiness import (
     UPSTREAMS_S,
@@ -107,7 +111,9 @@ class InstanceSupervisor:
         self._settings = LiveSettings(registration, sidecar, options.checks, options.reread)
         self._changing = asyncio.Lock()  # held for an update, a drain or a hot restart
         self._health = Health(registration, sidecar, self._settings, core, self._changing)
-        self._application = Application(options.application) if options.application else None
+        self._follower = TokenFollower(registration, sidecar, core, self._changing)
+        helpers = redirect.process_groups if redirect else set[int]
+        self._application = Application(options.application, helpers) if options.application else None
         self._is_job = options.application is not None and not registration.instance.port
         self._status = Status()  # as it was last shown
         self._replacement = hot_restart.Replacement()
@@ -179,6 +185,7 @@ class InstanceSupervisor:
     async def _start(self) -> None:
         credential = await (self._start_anew() if self._core.is_owner else self._start_as_successor())
         self._core.on_sidecar_serves(is_credential_old=credential.is_old)
+        self._tasks.spawn_loop(partial(self._follower.run, credential), "token")
         if self._discovery is not None:
             await self._discovery.serve()
         if self._redirect is not None:
@@ -230,6 +237,7 @@ class InstanceSupervisor:
         if (state_dir := self._options.state_dir) is None:
             raise EnvironmentProblem("a hot restart needs --state-dir")
         old = await hot_restart.inherit(state_dir, self._registration, self._core)
+        self._follower.source.taken = old.file_token or self._follower.source.taken
         await self._open_discovery(old.discovery)
         self._credential = credential = CredentialFile(self._registration, state_dir / SUPERVISED_FILE)
         credential.adopt(old.credential, is_old=old.is_credential_old)
@@ -288,7 +296,7 @@ class InstanceSupervisor:
             self._sidecar.remove_markers()
             log.error("sidecar exited; restarting it")
             await asyncio.sleep(after.delay_s)
-            await credential.replace()
+            await self._keep_trying(credential.replace, "instance registration failed; retrying")
 
     async def _start_sidecar(self, credential: CredentialFile) -> None:
         """Once a sidecar has served, waits out whatever this machine lacks. Raises EnvironmentProblem."""
@@ -299,18 +307,30 @@ class InstanceSupervisor:
             flags.append("--takeover")
         of_rows = self._discovery.channel.environment if self._discovery else {}
         environment = {**self._options.environment, **self._sockets.environment, **of_rows}
-        logged = ""
-        while True:
+
+        async def start() -> None:
             self._sockets.on_sidecar_starts()
+            await self._sidecar.start(credential, flags, environment)
+
+        await self._keep_trying(start, "sidecar failed to start; retrying")
+
+    async def _keep_trying(self, step: Callable[[], Awaitable[None]], event: str) -> None:
+        """Repeats a step towards the next sidecar until it succeeds. Raises its error at the first start."""
+        while True:
+            await self._replacement.is_idle.wait()
+            api = self._registration.api
             try:
-                return await self._sidecar.start(credential, flags, environment)
-            except (EnvironmentProblem, OSError) as error:
-                if self._core.phase is Phase.WAITING:
+                await step()
+                return self._core.on_restart_goes_on()
+            except Exception as error:
+                retry = self._core.on_restart_failed(str(error), is_refusal=isinstance(error, ApiError))
+                if retry is None:
                     raise
-                if str(error) != logged:
-                    log.error("sidecar failed to start; retrying", error=str(error))
-                logged = str(error)
-            await asyncio.sleep(RETRY_DELAY_S)
+                if retry.is_news:
+                    log.error(event, error=str(error), exc_info=not isinstance(error, WeftError | OSError))
+            ends = time.monotonic() + retry.delay_s
+            while time.monotonic() < ends and self._registration.api.token == api.token:  # noqa: ASYNC110
+                await asyncio.sleep(POLL_S)
 
     async def _watch_connection(self, credential: CredentialFile) -> None:
         await self._sidecar.watch_connection(self._registration, credential, self._core)
@@ -327,10 +347,27 @@ class InstanceSupervisor:
     # --- while it runs ---
 
     async def _watch_redirect(self, redirect: RedirectController) -> None:
-        try:
-            await redirect.watch_sidecar()
-        except WeftError as error:  # the application must not run without its rules
-            self._fail(error)
+        """Keeps the rules loaded. An application must not run without them, so it is frozen meanwhile."""
+        application = self._application
+        assert application is not None
+        while True:
+            try:
+                redirect.update()
+            except Exception as error:
+                if not application.is_started:
+                    return self._fail(error)
+                retry = self._core.on_redirect_failed(str(error))
+                if is_frozen := not redirect.is_guarding:
+                    application.freeze()
+                else:
+                    application.thaw()
+                if retry.is_news:
+                    log.error("redirect failed; retrying", error=str(error), application_frozen=is_frozen)
+                await asyncio.sleep(retry.delay_s)
+            else:
+                self._core.on_redirect_works()
+                application.thaw()
+                await redirect.pause()
 
     async def _watch_application(self, application: Application) -> None:
         code = await self._wait_for_application(application)
@@ -417,7 +454,7 @@ class InstanceSupervisor:
     def _announce_ready(self) -> None:
         ready = self._sidecar.ready_file.read_bytes() if self._options.ready_file else b""
         self._core.on_announcing()  # only now, so that a failed read is tried again
-        self._tasks.spawn_vital(partial(self._notify_ready, ready), "announcement")
+        self._tasks.spawn_loop(partial(self._notify_ready, ready), "announcement")
 
     async def _notify_ready(self, ready: bytes) -> None:
         """Announces readiness once the registry's probe of the sidecar passes, since calls come only then."""
@@ -439,10 +476,11 @@ class InstanceSupervisor:
             return
         try:
             await save_ready_file(path, ready)
-        except EnvironmentProblem:
+        except EnvironmentProblem as error:
             if self._application is None:
-                raise
-            saver_of(path.parent).save(path, ready)  # logs the error, and tries again
+                self._fail(error)
+            else:
+                saver_of(path.parent).save(path, ready)  # logs the error, and tries again
 
     # --- requests on the socket ---
 
@@ -454,8 +492,7 @@ class InstanceSupervisor:
         instance = self._registration.instance
         done = Reply(UpdateOutcome.APPLIED)
         if isinstance(message, Update):
-            async with self._changing:
-                return Reply() if instance.kind else Reply(await self._settings.apply(message))
+            return Reply() if instance.kind else Reply(await self._update(message))
         match message.step:
             case _ if not self._core.is_owner:
                 done.waits_for = "the new supervisor does not answer"
@@ -474,11 +511,19 @@ class InstanceSupervisor:
                 assert self._credential is not None
                 discovery = self._discovery.inheritance if self._discovery else ""
                 done.inheritance = hot_restart.inheritance(
-                    self._registration, self._credential, self._core, discovery
+                    self._registration, self._credential, self._core, self._follower.source.taken, discovery
                 )
             case Step.TAKE_OVER:
                 self._replacement.on_take_over()
         return done
+
+    async def _update(self, update: Update) -> UpdateOutcome:
+        assert self._credential is not None
+        async with self._changing:
+            outcome = await self._settings.apply(update)
+            if outcome is UpdateOutcome.APPLIED:  # whoever has sent a token may delete the old one next
+                await self._follower.hand_over(self._credential)
+            return outcome
 
     async def _upstream_problem(self) -> str:
         if not await self._sidecar.is_serving():

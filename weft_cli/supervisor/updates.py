@@ -72,6 +72,8 @@ class Inheritance(msgspec.Struct, kw_only=True):
     is_outage: bool
     own_maintenance: list[str]
     discovery: str = ""  # the state of mesh discovery, as JSON
+    file_token: str = ""  # the last token of the token file that was put to use
+    must_hand_over: bool = False  # the credential may belong to an earlier token
 
 
 class Reply(msgspec.Struct, omit_defaults=True):

@@ -268,6 +268,21 @@ def test_redirected_calls_survive_nftables_flush_and_killed_nft_process(vm):
     session.goes_on()
 
 
+def test_application_is_frozen_while_its_rules_cannot_be_loaded(vm):
+    application = child(vm, "web", "infinity")
+    nft = vm.run("command -v nft").strip()
+
+    def state():
+        return vm.run(f"cat /proc/{application}/stat").split()[2]
+
+    vm.run(f"mount --bind /bin/false {nft}; kill -9 {child(vm, 'web', '--interactive')}")
+    try:
+        eventually(lambda: state() == "T", "it is frozen")
+    finally:
+        vm.run(f"umount {nft}")
+    eventually(lambda: state() == "S" and call(vm, WEB) == "web", "it goes on")
+
+
 def test_nftables_rules_are_removed_on_stop_and_reported_by_doctor_after_kill(vm):
     vm.run("kill $(cat shop.pid); kill -9 $(cat web.pid)")
     eventually(

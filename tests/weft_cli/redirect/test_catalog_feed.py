@@ -86,6 +86,11 @@ async def test_the_set_follows_the_sidecars_snapshots(here, holder):
         serving.snapshot = SimpleNamespace(transparent=Address("127.0.0.1", here.port), addresses=listed)
         serving.changed.set()
 
+    async def hold():
+        while True:
+            holder.update()
+            await holder.pause()
+
     serving = SimpleNamespace(changed=asyncio.Event())
     many = {f"10.2.0.1:{port}" for port in range(1000, 2200)}
     serve(FIRST, *many)
@@ -95,7 +100,7 @@ async def test_the_set_follows_the_sidecars_snapshots(here, holder):
         tasks.spawn(feed_addresses(serving), "feed")
         await holder.start()
         assert here.caught == {FIRST, *many}
-        tasks.spawn(holder.watch_sidecar(), "holder")
+        tasks.spawn(hold(), "holder")
         serve(FIRST, SECOND)
         await until(lambda: here.caught == {FIRST, SECOND}, "the set has changed")
 

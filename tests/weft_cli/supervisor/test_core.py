@@ -3,6 +3,7 @@
 import pytest
 
 from weft_cli.supervisor.core import (
+    CALM_S,
     REPORT_S,
     RETRY_DELAY_S,
     SILENT_S,
@@ -10,6 +11,7 @@ from weft_cli.supervisor.core import (
     Core,
     DrainStep,
     HealthResult,
+    Retry,
     Spare,
 )
 
@@ -231,9 +233,42 @@ def test_sidecar_that_has_never_served_gets_few_starts():
     assert not any(exits(Core(), 9, is_credential_old=True))
 
 
-def test_sidecar_that_has_served_always_restarts_unless_it_rejects_its_settings(ready):
+def test_sidecar_that_has_served_always_restarts(ready):
     assert not any(exits(ready, 9))
     after = [ready.on_sidecar_exit(137, ran_s, is_credential_old=False) for ran_s in (1, 60)]
     assert after == [AfterExit(delay_s=RETRY_DELAY_S), AfterExit()]
     assert exits(ready, 2, code=2) + exits(ready, 1) == ["", "", ""]
-    assert exits(ready, 3, code=2) == ["", "", "the sidecar rejected its settings"]
+
+
+def test_sidecar_that_keeps_rejecting_its_settings_restarts_calmly_and_is_out_of_service(ready):
+    after = [ready.on_sidecar_exit(2, 0, is_credential_old=False) for _ in range(4)]
+    assert after == [AfterExit(delay_s=delay_s) for delay_s in (RETRY_DELAY_S, RETRY_DELAY_S, CALM_S, CALM_S)]
+    assert ready.status() == ("out of service", "its sidecar rejects its settings; see its log")
+    ready.on_sidecar_state(None)
+    assert ready.status() == ("in service", "")
+
+
+def test_refusal_ends_only_a_first_start(ready):
+    assert Core().on_restart_failed("denied", is_refusal=True) is None
+    retries = [ready.on_restart_failed("denied", is_refusal=True) for _ in range(2)]
+    assert retries == [Retry(CALM_S, is_news=True), Retry(CALM_S, is_news=False)]
+    assert ready.status() == ("out of service", "denied")
+    assert ready.is_refused and not (ready.must_report(60) or ready.has_calls_to_drain)
+    ready.on_restart_goes_on()
+    assert ready.status() == ("in service", "")
+    assert ready.must_report(1) and ready.has_calls_to_drain and not ready.is_refused
+
+
+def test_new_token_is_tried_at_once_and_then_calmly(ready):
+    ready.on_token_tried("first", 0)
+    assert ready.must_try_token("second", 1, has_news=True)
+    assert [ready.must_try_token("first", now, has_news=True) for now in (1, CALM_S)] == [False, True]
+
+
+def test_token_is_looked_up_only_while_it_is_refused(ready):
+    ready.on_report_failed("no answer")
+    assert not ready.must_try_token("", 0, has_news=False)
+    ready.on_report_failed("denied", is_refusal=True)
+    assert ready.must_try_token("", 0, has_news=False)
+    ready.on_reported(WELL, 1)
+    assert not ready.must_try_token("", 1, has_news=False)

@@ -107,10 +107,19 @@ async def test_registration_that_a_restore_drops_is_repeated(registry):
     assert (credential.instance_key, registry.answers) == (NEW.instance_key, [])
 
 
-async def test_rejected_token_stops_instance_with_fix_hint(kept, registry):
+async def test_rejected_token_raises_with_fix_hint(kept, registry):
     registry.answers = [ApiError(403, "ACL not found")]
     with pytest.raises(ApiError, match="ACL not found; give a token that may register orders"):
         await kept.replace()
+
+
+@pytest.mark.invariant("revocation")
+async def test_outage_after_a_refusal_does_not_bring_the_old_credential_back(kept, registry):
+    registry.answers = [ApiError(403, "ACL not found"), NO_SERVERS, NEW]
+    with pytest.raises(ApiError):
+        await kept.replace()
+    await kept.replace()
+    assert load(kept.path) == NEW
 
 
 async def test_old_credential_is_kept_while_cluster_awaits_restore(kept, registry):

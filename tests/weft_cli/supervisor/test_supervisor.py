@@ -83,7 +83,9 @@ async def test_markers_that_cannot_be_removed_count_for_no_later_sidecar(sidecar
     assert sidecar.ready_file.parent.is_dir() and not await sidecar.is_serving()
 
 
-@pytest.mark.parametrize("error", [EnvironmentProblem("no room"), OSError("no thread")])
+@pytest.mark.parametrize(
+    "error", [EnvironmentProblem("no room"), OSError("no file"), RuntimeError("no thread")]
+)
 async def test_start_of_a_sidecar_is_repeated_only_after_one_has_served(monkeypatch, error):
     monkeypatch.setattr(sidecar_process.SidecarProcess, "start", AsyncMock(side_effect=[error] * 9 + [None]))
     plan = SupervisorSettings((), None, {}, 30.0, None, None, Checks(), lambda *_: None)
