@@ -3,7 +3,8 @@
 It judges two invariants by itself:
 
 - `abandoned`: a request that no sidecar had read when its client closed reaches no application.
-- `application`: `weft run` gives it the unit's limit of files, and stops it only when the unit stops.
+- `application`: `weft run` gives it the unit's limit of files, and stops it only when the unit stops. No
+  fault and no revocation is an excuse.
 """
 
 import signal
@@ -82,15 +83,9 @@ class Call:
 
 
 class Application:
-    """The program. `on_call` gets each call once it has ended. `lacks_right` says if an instance may end."""
+    """The program. `on_call` gets each call once it has ended."""
 
-    def __init__(
-        self,
-        on_call: Callable[[Call], None],
-        check: Callable[[object, str, str], None],
-        lacks_right: Callable[[Instance], bool],
-    ) -> None:
-        self._lacks_right = lacks_right
+    def __init__(self, on_call: Callable[[Call], None], check: Callable[[object, str, str], None]) -> None:
         self.instances: dict[str, Instance] = {}
         self.busy: list[str] = []  # services that get more calls, which do not wait for each other
         self.written = set[str]()  # services that get POSTs, whose loss no retry hides
@@ -115,9 +110,7 @@ class Application:
         unit = instance.sidecar
 
         def on_exit() -> None:
-            may_end = unit.may_fail or self._lacks_right(instance)
-            is_wanted = not may_end and unit.stopped is not process.parent
-            is_unasked = is_wanted and process.exit_code == -signal.SIGTERM
+            is_unasked = unit.stopped is not process.parent and process.exit_code == -signal.SIGTERM
             self._check(not is_unasked, "application", f"{unit} has stopped its application")
 
         is_own = process.files_limit == unit.files_limit

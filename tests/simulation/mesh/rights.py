@@ -1,7 +1,8 @@
 """By which right each instance runs, as the operator knows it: a machine's list, or a token.
 
 The invariant `ownership`: nothing but an operator's revocation ends a healthy instance on a joined machine.
-So a supervisor that has served never exits by itself, and a start by a sure right is never refused.
+So a start by a sure right is never refused. A supervisor that has served never exits by itself, even without
+a right, and returns to the mesh when its right does.
 `calls` and `healing` then see to it that the instance also serves.
 """
 
@@ -30,10 +31,14 @@ class Token:
     secret: str
     has_ended: bool | None = False  # None if the operator cannot know
 
+    @property
+    def path(self) -> str:
+        return f"/etc/weft/{self.accessor}.token"
+
     def copy_to(self, host: Host) -> str:
         """Returns the path of the copy."""
-        host.write(path := f"/etc/weft/{self.accessor}.token", self.secret)
-        return path
+        host.write(self.path, self.secret)
+        return self.path
 
 
 class Rights:
@@ -42,6 +47,8 @@ class Rights:
         self._world = cluster.world
         self.tokens: dict[Instance, Token] = {}  # with which the running supervisor has registered
         self.revoked: dict[Instance, None] = {}  # they run on, until the operator cleans up
+        self.restored_rows = set[Instance]()  # a snapshot may have their rows, by a token that still works
+        self._former_tokens: dict[Instance, Token] = {}
         self._listed: dict[tuple[Host, str], float] = {}  # what is surely on a list, and since when
         self._ever_listed = set[tuple[str, str]]()  # by the node's name, and unless it was surely taken off
         self._served: dict[Instance, tuple[Process, float]] = {}  # the supervisor that was seen in service
@@ -129,6 +136,21 @@ class Rights:
             self._doubted[instance] = None
         return ""
 
+    def on_new_token(self, instance: Instance, token: Token) -> None:
+        """Its file has this token now. A supervisor that is only starting may have read the old one."""
+        self.tokens[instance] = token
+        if self.has_served(instance):
+            self._served[instance] = instance.sidecar.process, KERNEL.now  # for `before_restore`
+        else:
+            self.doubt(instance)
+
+    def before_new_key(self, host: Host) -> None:
+        """The machine joins anew, and so no longer recognises the tokens that have ended."""
+        self.doubt_list(host)
+        for instance in self._cluster.instances_on(host):
+            if instance in self.tokens and self.tokens[instance].has_ended is not False:
+                self.doubt(instance)
+
     def instances_of(self, token: Token) -> list[Instance]:
         return [instance for instance in self._cluster.instances if self.tokens.get(instance) is token]
 
@@ -149,7 +171,7 @@ class Rights:
         return self._served.get(instance, (None,))[0] is instance.sidecar.process
 
     def doubt(self, instance: Instance) -> None:
-        """It may end. Before the mesh must heal, the operator starts it again by its machine's right."""
+        """It may leave the mesh. Before that must heal, the operator gives it its machine's right."""
         self._world.is_calm = False
         self._world.promises.strike(instance)
         self._doubted[instance] = None
@@ -163,6 +185,7 @@ class Rights:
 
     def before_restore(self, saved_at: float) -> None:
         """A restore revokes the rights that are newer than its snapshot."""
+        self.restored_rows |= {held for held, token in self._former_tokens.items() if not token.has_ended}
         for unit in self._cluster.nodes:
             self.doubt_list(unit.host, since=saved_at)
         for instance in self._cluster.instances:
@@ -178,7 +201,7 @@ class Rights:
         return True
 
     def may_exit(self, instance: Instance) -> bool:
-        """Whether the manual lets its supervisor fail for want of a right."""
+        """Whether the manual lets a start of its supervisor fail for want of a right."""
         if instance in self._doubted or instance not in self._cluster.instances:
             return True
         token = self.tokens.get(instance)
@@ -191,8 +214,9 @@ class Rights:
             self._world.require(
                 lambda ending=instance: self.hand_over(ending), f"{instance} is admitted", 120, 5
             )
-            instance.sidecar.restart()
-            self.tokens.pop(instance, None)
+            if token := self.tokens.pop(instance, None):  # or else it looks up its local secret by itself
+                self._former_tokens[instance] = token
+                instance.sidecar.restart()
         self._doubted.clear()
 
     def excuses(self, unit: Unit) -> bool:
@@ -200,10 +224,12 @@ class Rights:
         instance = next((running for running in self._cluster.instances if running.sidecar is unit), None)
         if instance is None or unit.may_fail:
             return False
-        if self.may_exit(instance):
+        if self.may_exit(instance) and not self.has_served(instance):
             return True
         said = unit.process.errors.strip()
         has_lost_application = instance.is_run and unit.process.exit_code == KILLED_APPLICATION
         is_ended = (self.has_served(instance) and not has_lost_application) or REFUSED in said
-        self._world.check(not is_ended, "ownership", f"nobody has revoked {instance}, but it exits: {said}")
-        return False
+        self._world.check(
+            not is_ended, "ownership", f"{instance} has served or has a right, but exits: {said}"
+        )
+        return self.may_exit(instance)

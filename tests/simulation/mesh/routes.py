@@ -44,7 +44,7 @@ SENT_BY = {
         "POST /v1/operator/rotate-management-token",
     ),
     "leave remove-machine reused-address": _routes("DELETE /v1/operator/agent/:node"),
-    "outlive-token delete-token move-to-lists register-from-elsewhere": _routes(
+    "outlive-token delete-token move-to-lists register-from-elsewhere replace-token": _routes(
         "PUT /v1/acl/token", "DELETE /v1/acl/token/:accessor"
     ),
     "outlive-token register-from-elsewhere": _routes(

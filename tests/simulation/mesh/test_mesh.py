@@ -26,6 +26,13 @@ def test_mesh_keeps_its_invariants_under_drawn_steps():
     assert int(calls.replace(",", "")) >= 100
 
 
+@pytest.mark.invariant("revocation")
+def test_instances_follow_new_tokens_and_the_new_key_of_their_agent():
+    steps = "replace-token:1,replace-token:2,heal:0,wipe-agent:1"
+    done = simulate("--seed=1", f"--steps={steps}")
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 @pytest.mark.system
 def test_seed_replays_exactly():
     flags = ("--seed=5", "--steps=partition:1,deploy:2,crash:3,allow-or-deny:4", "--logs")

@@ -38,7 +38,7 @@ class World:
         self.counters: dict[Cluster, Counter] = {}
         self.promises = Promises(self)
         self.contact = Contact(self)
-        self.application = Application(self._on_call, self.check, self._lacks_right)
+        self.application = Application(self._on_call, self.check)
         self.violation: tuple[str, str] | None = None  # the invariant, and what was seen
         self.wrong_calls: list[Call] = []  # whose result the intentions do not ask for, excused or not
         self.last_right_calls: dict[tuple[object, str], float] = {}  # by caller and service, when it began
@@ -175,10 +175,6 @@ class World:
                 return False
             sleep(every_s)
         return True
-
-    def _lacks_right(self, instance: Instance) -> bool:
-        owners = (cluster for cluster in self.clusters if instance in cluster.instances)
-        return any(cluster.rights.may_exit(instance) for cluster in owners)
 
     def _on_call(self, call: Call) -> None:
         caller = call.caller

@@ -18,7 +18,7 @@ from .services import INSTANCES_MAX, before_leaving
 AGENTS_MAX = 4
 
 
-def _any_agent(world: World, draw: random.Random) -> Unit:
+def any_agent(world: World, draw: random.Random) -> Unit:
     """Not the one beside a gateway, whose address a peer knows."""
     gateways = [unit.host for unit in world.cluster.gateways]
     agents = [unit for unit in world.cluster.agents if unit.host.boot and unit.host not in gateways]
@@ -99,7 +99,7 @@ def join_machine(world: World, draw: random.Random) -> None:
 @operation()
 def leave(world: World, draw: random.Random) -> None:
     """Does what `weft leave` does under systemd."""
-    cluster, agent = world.cluster, _any_agent(world, draw)
+    cluster, agent = world.cluster, any_agent(world, draw)
     instances = cluster.instances_on(host := agent.host)
     for instance in instances:
         before_leaving(world, instance)
@@ -115,7 +115,7 @@ def leave(world: World, draw: random.Random) -> None:
 @operation()
 def remove_machine(world: World, draw: random.Random) -> None:
     """The machine is compromised, so all on it keeps running."""
-    cluster, agent = world.cluster, _any_agent(world, draw)
+    cluster, agent = world.cluster, any_agent(world, draw)
     if not any(unit.host.boot for unit in cluster.nodes if unit is not agent):
         raise NotPossible
     world.promises.strike(*(instances := _give_up(world, agent)))
@@ -162,7 +162,7 @@ def maintain_node(world: World, draw: random.Random) -> None:
 @fault()
 def reused_address(world: World, draw: random.Random) -> None:
     """A machine dies for good. A new one gets its address, and runs its services in any order."""
-    cluster, agent = world.cluster, _any_agent(world, draw)
+    cluster, agent = world.cluster, any_agent(world, draw)
     world.is_calm = False
     world.promises.strike(*(instances := _give_up(world, agent)))
     _scrap(old := agent.host)
@@ -178,7 +178,7 @@ def reused_address(world: World, draw: random.Random) -> None:
 
 @fault()
 def new_address(world: World, draw: random.Random) -> None:
-    host = _any_agent(world, draw).host
+    host = any_agent(world, draw).host
     world.is_calm = False
     world.promises.strike(*world.cluster.instances_on(host))
     host.switch_off()
@@ -211,7 +211,7 @@ def _give_node_back(world: World, original: Host) -> None:
 @fault()
 def cloned_machine(world: World, draw: random.Random) -> None:
     """A copy of an agent's machine starts at another address, until the operator switches it off."""
-    cluster, original = world.cluster, _any_agent(world, draw).host
+    cluster, original = world.cluster, any_agent(world, draw).host
 
     def watch_original() -> None:
         """The copy may take over the node while the original is out of touch, and then confirms for it."""

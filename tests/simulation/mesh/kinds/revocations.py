@@ -30,7 +30,7 @@ def cast_out(world: World, instance: Instance) -> None:
         return cluster.ask(host, "PUT", f"/v1/agent/service/deregister/{instance}").status in (200, 404)
 
     def clean_up() -> None:
-        if instance in world.promises.access.removals:
+        if instance in world.promises.access.removals and instance not in cluster.rights.restored_rows:
             sleep(PUSH_S)  # its machine may only now reach the servers again
             _check_gone(world, cluster.servers[0].host, instance)
         for unit in (instance.sidecar, instance.application):

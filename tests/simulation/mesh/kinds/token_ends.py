@@ -56,7 +56,7 @@ def _encode(data: bytes) -> bytes:
     return base64.urlsafe_b64encode(data).rstrip(b"=")
 
 
-def _start(world: World, draw: random.Random, token: Token | None, service: str) -> Instance:
+def start_with(world: World, draw: random.Random, token: Token | None, service: str) -> Instance:
     """Starts an instance with the token, and looks for a while whether it gets into service."""
     cluster = world.cluster
     if token is None:
@@ -81,7 +81,7 @@ def _any_service(draw: random.Random) -> str:
     return draw.choice(sorted(UPSTREAMS))
 
 
-def _note(world: World, token: Token | None) -> Token | None:
+def note(world: World, token: Token | None) -> Token | None:
     """Lets a later step delete the token."""
     world.notes.setdefault("tokens", []).extend(filter(None, [token]))
     return token
@@ -94,20 +94,20 @@ def outlive_token(world: World, draw: random.Random) -> None:
     service = _any_service(draw)
     match draw.choice(("expiry", "logout", "logout", "rotation")):
         case "expiry":
-            token = _note(world, create_token(world, draw, f"--service-identity {service} --ttl {TTL_S}s"))
+            token = note(world, create_token(world, draw, f"--service-identity {service} --ttl {TTL_S}s"))
             ends = KERNEL.now + TTL_S + SWEEP_S
-            _start(world, draw, token, service)
+            start_with(world, draw, token, service)
             cluster.rights.before_token_ends(token)
             if draw.random() < 0.5:
                 sleep(max(0.0, ends - KERNEL.now))
         case "logout":
-            _start(world, draw, token := _note(world, _log_in(world, draw, service)), service)
+            start_with(world, draw, token := note(world, _log_in(world, draw, service)), service)
             cluster.rights.before_token_ends(token)
             _log_out(cluster.shell(draw), token)
         case "rotation":
             procedures.finish(world)
             token = Token(world.new_name("management-"), cluster.keys["management.token"].decode())
-            _start(world, draw, token, service)
+            start_with(world, draw, token, service)
             cluster.rights.before_token_ends(token)
             procedures.carry_out(world, rotate_management_token(world, draw))
             token.has_ended = True
@@ -129,8 +129,8 @@ def delete_token(world: World, draw: random.Random) -> None:
         token = draw.choice(used)
     else:
         service = _any_service(draw)
-        token = _note(world, create_token(world, draw, f"--service-identity {service}"))
-        _start(world, draw, token, service)
+        token = note(world, create_token(world, draw, f"--service-identity {service}"))
+        start_with(world, draw, token, service)
     shell = cluster.shell(draw)
     instances = rights.instances_of(token)
     rights.before_token_ends(token)
@@ -178,7 +178,7 @@ def move_to_lists(world: World, draw: random.Random) -> None:
             return
         token = create_token(world, draw, f"--policy {name}")
         for _ in range(2):
-            _start(world, draw, token, _any_service(draw))
+            start_with(world, draw, token, _any_service(draw))
         if draw.random() < 0.5:  # other steps come between
             world.notes["services token"] = token
             return
