@@ -38,7 +38,7 @@ COMMANDS: dict[str, CommandMapping] = {
         renamed={"policy-name": "policy", "role-name": "role", "expires-ttl": "ttl"},
         ignored=("local", "meta"),
     ),
-    "acl token delete": CommandMapping(renamed=_BY_ID, defaults=("--revoke-credentials",)),  # as the API does
+    "acl token delete": CommandMapping(renamed=_BY_ID, defaults=("--revoke-credentials",)),
     "acl token read": CommandMapping(renamed=_BY_ID, ignored=("self", "meta")),
     "connect envoy": CommandMapping(ignored=("omit-deprecated-tags", "enable-config-gen-logging")),
     **dict.fromkeys(

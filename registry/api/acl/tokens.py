@@ -25,10 +25,17 @@ from ...catalog.tables.acl_tokens import (
     bootstrapped_at,
     get_token,
 )
-from ...catalog.tables.holders import count_without_token, obtained_by_token, orphaned_logins, revoke_by_token
+from ...catalog.tables.holders import (
+    count_without_token,
+    obtained_by_token,
+    orphaned_logins,
+    revoke_by_token,
+    without_credential,
+)
 from ...catalog.tables.imported_acl import TOKEN, Imported, get_imported
 from ...catalog.tables.registrants import bound_to_token, release_instances
 from ...catalog.tables.shared_roles import is_blocked
+from ...catalog.upgrade_gate import is_upgraded
 from ...errors import Conflict
 from ...identity.authenticator import Authenticator
 from ...identity.errors import TokenUnknown
@@ -71,8 +78,9 @@ _FILTERS = (POLICY, _ROLE, AUTH_METHOD, _SERVICE, _SUBJECT, _RULE, IMPORTED, _EN
 _EXPANDED = parameters.flag("expanded", "Add the token's policies and roles in full.")
 _CREDENTIALS = parameters.choice(
     "credentials",
-    "`revoke`, the default, also ends the instances and credentials that the token has obtained, even if it "
-    "has ended already.",
+    "What else ends, even if the token has ended already. `held`, the default: its certificates, and those "
+    "of its instances that hold a credential. `revoke`: also its other instances. `keep`: nothing.",
+    "held",
     "revoke",
     "keep",
 )
@@ -306,29 +314,36 @@ async def clone(call: Call, body: Annotated[CloneRequest, MAY_BE_EMPTY]) -> Repl
 async def delete(call: Call) -> Reply:
     """Delete a token.
 
-    It revokes what the token has obtained, but for the instances that belong to their machines.
+    It revokes the credentials and certificates that the token has obtained, but for the instances that belong
+    to their machines. As in Consul, a registration that holds no credential stays.
     """
     accessor = call.require_name("Missing token AccessorID")
     if accessor == ANONYMOUS_ACCESSOR:
         raise BadRequest("Delete operation not permitted on the anonymous token")
     reject_if_configured(call, accessor)
-    revokes = _CREDENTIALS.of(call.query) == "revoke"
     state = latest_state(call)
+    ending = _CREDENTIALS.of(call.query)
+    revokes = ending != "keep"
+    only_holders = ending == "held" and is_upgraded(state)  # 0.6.0 lacks the field
     shared = get_imported(state, TOKEN, accessor)
     if shared and not (revokes and is_blocked(state, shared.id)):
         imported.reject_if_imported(state, accessor)
     lost = unrecorded_leaves(state, accessor, call.parts.writer.now_ms()) if revokes else ""
-    names = obtained_by_token(state, accessor)
+    names = obtained_by_token(state, accessor, only_holders=only_holders)
     if get_token(state, accessor):
-        if not revokes and bound_to_token(state, accessor):
+        any_stays = not revokes or (only_holders and without_credential(state, accessor))
+        if any_stays and bound_to_token(state, accessor):
             keep_unchanged(call, "token", accessor)
             await call.parts.writer.propose(lambda stamp: release_instances(stamp, accessor))
         await remove(call, token=accessor)
     elif not (revokes and names):
         raise NotFound("Cannot find token to delete" + (f"; {lost}" if lost else ""))
-    left = obtained_by_token(latest_state(call), accessor)  # with what it has obtained meanwhile
-    if revokes and left:
-        await call.parts.writer.propose(lambda stamp: revoke_by_token(stamp, accessor))
+    state = latest_state(call)  # with what it has obtained meanwhile
+    left = obtained_by_token(state, accessor, only_holders=only_holders)
+    if revokes and obtained_by_token(state, accessor):
+        await call.parts.writer.propose(
+            lambda stamp: revoke_by_token(stamp, accessor, only_holders=only_holders)
+        )
     names = list(dict.fromkeys((*names, *left)))
     headers = holders.to_headers(names, count_without_token(latest_state(call)))
     return call.json(True, {**headers, **warning_header([lost] if lost else [])})

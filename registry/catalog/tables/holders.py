@@ -1,7 +1,7 @@
 """Finds and revokes what a token has obtained: instances, credentials and the keys of leaves."""
 
 from collections.abc import Collection, Generator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -44,9 +44,11 @@ _EXPIRY = Expiry(
 )
 
 
-def obtained_by_token(state: State, accessor_id: str) -> list[str]:
+def obtained_by_token(state: State, accessor_id: str, *, only_holders: bool = False) -> list[str]:
     """Lists what the token's revocation ends: instance keys, then `service/<name>` for leaves."""
     instances = {*_registered_by(state, accessor_id), *_credentials_of(state, accessor_id)}
+    if only_holders:
+        instances -= without_credential(state, accessor_id)
     leaves = {row.instance_key for row in _leaves_of_token(state, accessor_id)}
     return instance_names(state, instances) + sorted(leaves)
 
@@ -66,6 +68,29 @@ def instance_names(state: State, places: Collection[Place]) -> list[str]:
     """The sorted instance keys. A service's key stands for its sidecar too."""
     sidecars = {(node, service_id + SIDECAR_SUFFIX) for node, service_id in places}
     return sorted(instance_key(state.datacenter, *place) for place in places if place not in sidecars)
+
+
+def without_credential(state: State, accessor_id: str) -> set[Place]:
+    """The token's instances that hold no credential. An application and its proxies count as one."""
+    places = _registered_by(state, accessor_id)
+    holders = {place for node in {node for node, _ in places} for place in _applications_in_mesh(state, node)}
+    return {place for place in places if _application_of(state, *place) not in holders}
+
+
+def _applications_in_mesh(state: State, node: str) -> list[Place]:
+    ids = {row.id for row in state[SERVICES].prefix((node,))}
+    ids |= {row.service_id for row in state[REGISTRANTS].prefix((node,))}  # also those that are away
+    keys = {service_id: (instance_key(state.datacenter, node, service_id),) for service_id in ids}
+    return [
+        _application_of(state, node, service_id)
+        for service_id, key in keys.items()
+        if key in state[CREDENTIALS] or key in state[SUSPENDED]
+    ]
+
+
+def _application_of(state: State, node: str, service_id: str) -> Place:
+    service = state[SERVICES].get((node, service_id))
+    return node, service.application_id if service else service_id.removesuffix(SIDECAR_SUFFIX)
 
 
 def _registered_by(state: State, accessor_id: str) -> list[Place]:
@@ -142,10 +167,14 @@ def record_leaf_holder(
     return command
 
 
-def revoke_by_token(stamp: Stamp, accessor_id: str) -> Command:
-    """Revokes what `obtained_by_token` lists. An instance that another token has registered stays."""
+def revoke_by_token(stamp: Stamp, accessor_id: str, *, only_holders: bool = False) -> Command:
+    """Revokes what `obtained_by_token` lists. An instance that another token has registered stays.
+
+    An instance that `only_holders` spares can be revoked later, but the token's secret no longer keeps it.
+    """
     command = new_command(stamp)
     command.revoke_by_token.accessor_id = accessor_id
+    command.revoke_by_token.only_holders = only_holders
     return command
 
 
@@ -162,8 +191,12 @@ def _apply_record_leaf_holder(draft: Draft, command: command_pb2.RecordLeafHolde
 @handles("revoke_by_token")
 def _apply_revoke_by_token(draft: Draft, command: command_pb2.RevokeByToken) -> Generator[None, None, str]:
     before = draft.state
+    spared = without_credential(before, command.accessor_id) if command.only_holders else set()
     for place in _registered_by(before, command.accessor_id):
-        revoke_instance(draft, *place)
+        if place not in spared:
+            revoke_instance(draft, *place)
+        elif (row := draft.state[REGISTRANTS].get(place)) and row.accessor_id == command.accessor_id:
+            draft.put(REGISTRANTS, replace(row, proof=""))
         yield
     for place in _credentials_of(before, command.accessor_id):
         _revoke_credential(draft, *place)

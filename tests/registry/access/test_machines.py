@@ -341,6 +341,41 @@ async def test_registration_by_another_token_does_not_save_a_thiefs_credential(s
     assert not site.accepts(credential)
 
 
+@pytest.mark.parametrize("headers", [{}, ELSEWHERE], ids=["here", "elsewhere"])
+async def test_deletion_as_in_consul_leaves_what_holds_no_credential(site, headers):
+    token = await site.person()
+    secret = token["SecretID"]
+    plain = {"Name": "web", "ID": "plain", "Check": {"TTL": "1h", "Status": "passing"}}
+    answer = await site.machine.client.call("PUT", REGISTER, plain, X_Consul_Token=secret, **headers)
+    assert answer[0] == 200
+    credential = await site.deploy(secret, **headers)
+    await site.delete(token)
+    assert not site.accepts(credential) and site.instances() == {"plain"}
+    assert (await site.machine.call("PUT", f"{REGISTER}?credential", plain, secret))[0] == 403
+
+    if site.machine is not site.server:
+        await site.start_agent()
+    await site.machine.told("PUT", "/v1/agent/check/fail/service:plain")
+    await site.sync()
+    assert site.instances() == {"plain"}
+    assert site.state[CHECKS].get((site.node, "service:plain")).status == "critical"
+
+    (held,) = (await site.server.told("GET", f"/v1/acl/holdings?accessor={token['AccessorID']}"))["Tokens"]
+    assert held["Credentials"] == [f"dc1/{site.node}/plain"]
+    await site.delete(token, "?credentials=revoke")
+    await site.sync()
+    assert not site.instances()
+
+
+async def test_deletion_for_a_leak_ends_what_holds_no_credential(site):
+    token = await site.person()
+    await site.machine.told("PUT", REGISTER, WEB, token["SecretID"])
+    await site.sync()
+    await site.delete(token, "?credentials=revoke")
+    await site.sync()
+    assert not site.instances()
+
+
 async def test_listed_instance_belongs_to_its_machine(site):
     token = await site.person()
     credential = await site.deploy(token["SecretID"])

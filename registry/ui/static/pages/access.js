@@ -151,7 +151,8 @@ async function remove(kind, id) {
   const isToken = kind === KINDS.tokens;
   const held = isToken ? await holdingsOf(idOf(row)) : {};
   async function submit() {
-    await send("DELETE", routeOf(kind, idOf(row)), { query: { cas: row.ModifyIndex } });
+    const ending = isToken ? { credentials: "revoke" } : {};
+    await send("DELETE", routeOf(kind, idOf(row)), { query: { cas: row.ModifyIndex, ...ending } });
     const loss = held.Credentials?.length ? { tokens: true, revocations: true } : { tokens: true };
     announce(`Deleted the ${kind.noun} ${nameOf(row)}`, loss);
     go("access", { tab: kind.tab });

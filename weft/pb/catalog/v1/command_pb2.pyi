@@ -1126,15 +1126,19 @@ class RevokeByToken(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ACCESSOR_ID_FIELD_NUMBER: _builtins.int
+    ONLY_HOLDERS_FIELD_NUMBER: _builtins.int
     accessor_id: _builtins.str
+    only_holders: _builtins.bool
+    """an instance that holds no credential stays registered"""
     def __init__(
         self,
         *,
         accessor_id: _builtins.str = ...,
+        only_holders: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "only_holders", b"only_holders"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
