@@ -1,5 +1,7 @@
 """What an agent or a server grants to the programs of its own machine, by the key in its data directory."""
 
+import asyncio
+import math
 import os
 from pathlib import Path
 
@@ -7,12 +9,13 @@ from weft.kernel.files import read_token
 from weft.kernel.presence import exists
 from weft.kernel.saver import saver_of
 from weft.pb.catalog.v1.command_pb2 import Registrant
-from weft.protocol.machines import KEY_FILE, LOCAL_PREFIX, entry_of_secret, keyed_code
+from weft.protocol.machines import KEY_FILE, LOCAL_PREFIX, REFUSAL_FILE, entry_of_secret, keyed_code
 
 from ..acl.caller import Caller
 from .machine_tokens import ENTRY, PROOF, Claim, is_signed, parse_claim
 
 KEY_BYTES = 32
+RENEWAL_PAUSE_S = 10.0  # any local user can ask for a renewal, and each starts a program
 
 
 class MachineAccess:
@@ -24,6 +27,7 @@ class MachineAccess:
     def __init__(self, node: str = "", data_dir: Path | None = None) -> None:
         """Reads the machine's key, or makes it. Raises ConfigError."""
         self.node = node
+        self._renewal_asked_at = -math.inf
         self.key_file = data_dir.absolute() / KEY_FILE if data_dir else None
         self._is_saved = self.key_file is None or exists(self.key_file)
         if self.key_file and self._is_saved:
@@ -46,6 +50,16 @@ class MachineAccess:
         """Whether the token no longer works, and has registered an instance here. With `may_wait`, an agent
         asks the servers."""
         return False
+
+    def on_unknown_token(self, token: str) -> None:
+        """If the token stands for a local secret, has systemd renew the secrets that its units store."""
+        runtime_dir = os.environ.get("RUNTIME_DIRECTORY", "").partition(":")[0]
+        if not (runtime_dir and (token.startswith(LOCAL_PREFIX) or self.stands_for_local_secret(token))):
+            return
+        now = asyncio.get_running_loop().time()
+        if now >= self._renewal_asked_at + RENEWAL_PAUSE_S:
+            self._renewal_asked_at = now
+            saver_of(Path(runtime_dir)).save(Path(runtime_dir, REFUSAL_FILE), b"")
 
     def own_registrant(self, caller: Caller, secret: str, *, is_local: bool) -> Registrant | None:
         """Describes the caller of a registration here, for a server's log. An agent reports it later."""

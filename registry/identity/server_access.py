@@ -41,6 +41,7 @@ class ServerAccess(MachineAccess):
             if self._authenticator:
                 self._authenticator.caller(state, secret)
         except TokenUnknown:
+            self.on_unknown_token(secret)
             return state[REGISTRANTS_BY_PROOF].has_prefix((self.node, self.proof(secret)))
         return False
 

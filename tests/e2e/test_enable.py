@@ -297,7 +297,8 @@ def left_behind(machine: Booted) -> list[str]:
         "find /etc /var/lib /run -xdev -path '*weft*' 2>/dev/null; systemctl list-units -q --plain 'weft-*'"
     )
     left = machine.run("sh", "-c", look, check=False).splitlines()
-    return [it for it in left if "server" not in it and "/dpkg/" not in it and it != "/etc/weft"]
+    stays = ("server", "weft-secrets.", "/dpkg/")  # the machine's server wants weft-secrets.path too
+    return [line for line in left if not any(part in line for part in stays) and line != "/etc/weft"]
 
 
 def test_leave_removes_local_files_node_and_tokens(serving: Booted) -> None:

@@ -14,7 +14,7 @@ from weft_cli.program import root
 
 UNITS = sorted((PROJECT / "systemd").glob("*.service"))
 REDIRECT = PROJECT / "systemd/weft-redirect@.service"
-STEPS = [PROJECT / f"systemd/weft-{it}@.service" for it in ("traffic", "upstreams")]
+STEPS = [PROJECT / f"systemd/weft-{name}.service" for name in ("secrets", "traffic@", "upstreams@")]
 DAEMONS = [it for it in UNITS if it not in STEPS]
 EXPOSURE_MAX = "30"  # of 100; 0 is nothing exposed
 PROGRAM = "/opt/weft/bin/weft"
@@ -34,7 +34,7 @@ def test_each_process_has_systemd_unit() -> None:
 @pytest.mark.peer("systemd-analyze")
 def test_units_pass_systemd_analyze_verify(tmp_path: Path) -> None:
     copies = []
-    for unit in (*UNITS, *(PROJECT / "systemd").glob("*.target")):
+    for unit in (*UNITS, *(PROJECT / "systemd").glob("*.target"), PROJECT / "systemd/weft-secrets.path"):
         copy = tmp_path / unit.name.replace("@", "@web-1")
         copy.write_text(unit.read_text().replace(PROGRAM, "/bin/true"))
         copies.append(str(copy))

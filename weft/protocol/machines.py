@@ -9,6 +9,9 @@ import hmac
 KEY_FILE = "machine.key"
 """The file in the data directory of an agent or a server from which the local secrets are derived."""
 
+REFUSAL_FILE = "secret-refused"
+"""The file in the runtime directory of an agent or a server whose changes weft-secrets.path watches."""
+
 GATEWAY_KINDS = ("mesh-gateway", "ingress-gateway", "api-gateway", "terminating-gateway")
 SIDECAR_SUFFIX = "-sidecar-proxy"  # an entry covers the service's sidecar too
 LOCAL_PREFIX = "weft-local:"
@@ -35,7 +38,12 @@ def local_secret(key: str, entry: str) -> str:
     return f"{LOCAL_PREFIX}{entry}:{keyed_code(key, 'local secret', entry)}"
 
 
+def claimed_entry(secret: str) -> str:
+    """Returns the entry that a local secret names, without verifying it, or "" for any other text."""
+    return secret.removeprefix(LOCAL_PREFIX).rpartition(":")[0] if secret.startswith(LOCAL_PREFIX) else ""
+
+
 def entry_of_secret(key: str, secret: str) -> str:
     """Returns the entry of a local secret that was derived from `key`, or "" for any other text."""
-    entry = secret.removeprefix(LOCAL_PREFIX).rpartition(":")[0]
+    entry = claimed_entry(secret)
     return entry if hmac.compare_digest(local_secret(key, entry).encode(), secret.encode()) else ""

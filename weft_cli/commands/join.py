@@ -174,7 +174,7 @@ def _join_as_agent(
     if before.get(TOKEN_FILE, "").strip() != text:
         wanted[TOKEN_FILE] = f"{text}\n"
     _write_files(wanted)
-    systemd.install(AGENT)
+    systemd.install_node(AGENT)
     restart = wanted != before or not is_member
     if restart or membership["State"] != "joined":
         addresses = ", ".join(servers)

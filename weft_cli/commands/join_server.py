@@ -144,7 +144,7 @@ def _ensure_running(wanted: dict[str, object], secret: str = "") -> bool:
         raise ConfigError(
             f"this machine has a server already, with {key} = {json.dumps(current[key])}; {_UNDO}"
         )
-    systemd.install(SERVER)
+    systemd.install_node(SERVER)
     # A running server has joined, and needs no token.
     has_new_token = bool(secret) and not state_of(SERVER).is_running and systemd.write(JOIN_FILE, secret)
     return systemd.start(SERVER, restart=has_new_token)
@@ -173,7 +173,7 @@ def _require_clean_machine() -> None:
 
 def _start(settings: dict[str, object], secret: str = "") -> bool:
     _require_clean_machine()
-    systemd.install(SERVER)
+    systemd.install_node(SERVER)
     systemd.write(SETTINGS_FILE, with_keys("", settings), 0o644)
     if secret:
         systemd.write(JOIN_FILE, secret)

@@ -84,7 +84,9 @@ def _remove_redirects() -> None:
 
 def _remove_files() -> None:
     settings = systemd.SETTINGS
-    names = ("weft-agent", "weft-redirect", "weft-traffic", "weft-upstreams", *PROXIES)
+    names: tuple[str, ...] = ("weft-agent", "weft-redirect", "weft-traffic", "weft-upstreams", *PROXIES)
+    if not has_server():
+        names += ("weft-secrets",)
     units = [path for name in names for path in systemd.UNITS.glob(f"{name}[.@]*")]
     for name in names:
         shutil.rmtree(Path("/var/lib/private") / name, ignore_errors=True)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from weft.kernel.errors import EnvironmentProblem, UsageError
+from weft.kernel.errors import EnvironmentProblem, UsageError, WeftError
 
 from ..options.redirect import validate_service_name
 from ..supervisor.updates import Request, Step, UpdateOutcome, ask
@@ -95,6 +95,22 @@ def reload(state_dir: Path) -> None:
         raise UsageError("no sidecar that has a hot restart answers; restart the unit instead")
     if problem := _repeat(state_dir, Step.GREET, START_S, START_S):
         raise EnvironmentProblem(f"{problem} after its hot restart; restart the unit")
+
+
+@command.command("renew-secrets")
+def renew_secrets() -> None:
+    """Give each service's and gateway's unit that stores an outdated local secret the current one."""
+    from . import unit_secrets
+
+    problems = []
+    for holder in unit_secrets.holders():
+        try:
+            if unit_secrets.renew(holder):
+                say(f"{holder.unit} has a new local secret")
+        except WeftError as error:
+            problems.append(f"{holder.unit}: {error}")
+    if problems:
+        raise EnvironmentProblem(f"failed to check the local secret of {'; '.join(problems)}")
 
 
 def _repeat(state_dir: Path, step: Step, absent_s: float, unfinished_s: float) -> str:

@@ -22,8 +22,9 @@ SIDECAR = "weft-service@.service"
 SIDECAR_STATE = Path("/var/lib/weft-service")
 OWN_UNITS = (
     *("weft-agent.", "weft-server.", "weft-service@", "weft-sidecar@", "weft-gateway@", "weft-redirect@"),
-    *("weft-traffic@", "weft-upstreams@"),
+    *("weft-traffic@", "weft-upstreams@", "weft-secrets."),
 )
+RENEWAL = ("weft-secrets.service", "weft-secrets.path")
 POLL_S = 3.0
 OLDEST_VERSION = 247  # the first with LoadCredential=
 
@@ -53,6 +54,12 @@ def install(name: str) -> None:
     if text != _installed_text(name):
         write(UNITS / name, text, 0o644)
         reload()
+
+
+def install_node(name: str) -> None:
+    """Installs the unit of an agent or a server, with those that it wants. Raises EnvironmentProblem."""
+    for unit in (name, *RENEWAL):
+        install(unit)
 
 
 def _require_credentials(unit_text: str) -> None:
@@ -166,6 +173,12 @@ def reload() -> None:
 def restart_unless_stopped(unit: str) -> None:
     if show(unit, "ActiveState") != "inactive":
         _run_job("restart", unit)
+
+
+def queue_restart(unit: str) -> None:
+    """Restarts a unit that runs or is starting, and does not wait. Raises EnvironmentProblem."""
+    if state_of(unit).active in ("active", "activating", "reloading"):
+        _systemctl("restart", "--no-block", unit)
 
 
 def show(unit: str, name: str) -> str:

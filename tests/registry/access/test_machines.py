@@ -25,7 +25,8 @@ from tests.support.control_plane.local_agent import joined_agent, quick_leases
 from tests.support.waiting import until
 from weft.identity.credential import Credential, secret_digest
 from weft.kernel.files import read_token, write_private
-from weft.protocol.machines import KEY_FILE, local_secret
+from weft.kernel.saver import saver_of
+from weft.protocol.machines import KEY_FILE, REFUSAL_FILE, local_secret
 
 REGISTER = "/v1/agent/service/register"
 WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "1h"}, "Connect": {"SidecarService": {}}}
@@ -159,6 +160,33 @@ async def test_new_key_is_on_the_disk_once_its_file_is_named(site, monkeypatch):
     monkeypatch.setattr(machine_access, "saver_of", lambda _: saver)
     await site.start_agent()
     assert await site.secret("web")
+
+
+@pytest.fixture
+def asks_for_renewal(site, monkeypatch):
+    """Tries to register with a token, and returns whether the machine has then called on systemd."""
+    runtime_dir = site.folder / "run"
+    runtime_dir.mkdir()
+    monkeypatch.setenv("RUNTIME_DIRECTORY", str(runtime_dir))
+
+    async def asks(token):
+        (runtime_dir / REFUSAL_FILE).unlink(missing_ok=True)
+        await site.machine.call("PUT", REGISTER, WEB, token)
+        await saver_of(runtime_dir).flush()
+        return (runtime_dir / REFUSAL_FILE).exists()
+
+    return asks
+
+
+async def test_secret_of_a_lost_key_starts_a_renewal_after_each_pause(site, asks_for_renewal, monkeypatch):
+    await site.change(Add=["web"])
+    for token in (await site.secret("web"), await site.secret("unlisted"), "a deleted token"):
+        assert not await asks_for_renewal(token)
+    outdated = local_secret("a lost key", "web")
+    monkeypatch.setattr(machine_access, "RENEWAL_PAUSE_S", 3600.0)
+    assert [await asks_for_renewal(outdated) for _ in range(2)] == [True, False]
+    monkeypatch.setattr(machine_access, "RENEWAL_PAUSE_S", 0.0)
+    assert await asks_for_renewal(outdated)
 
 
 async def test_local_secret_gives_no_other_identity_and_changes_no_rule(site):

@@ -9,15 +9,16 @@ from tests.support.processes import free_port
 from tests.support.real_processes.dev import running_dev
 from tests.weft_cli.commands.auth_method import MANAGEMENT
 from tests.weft_cli.commands.test_enable import files_of, machine, units
-from weft.kernel.errors import Unavailable
+from weft.kernel.errors import EnvironmentProblem, Unavailable
 from weft.kernel.files import write_private
 from weft.protocol.machines import KEY_FILE, local_secret
 from weft_cli.client import local_secret as finder
 from weft_cli.client import login_store
 from weft_cli.client.api import ApiClient
-from weft_cli.commands import enable
+from weft_cli.commands import enable, unit_secrets
 from weft_cli.program import run
 from weft_cli.supervisor import updates
+from weft_cli.units import systemd
 
 __all__ = ["machine", "units"]
 
@@ -275,6 +276,57 @@ def test_enable_moves_a_running_service_to_its_local_secret(operator, machine, u
     assert run(["enable", "web", *flags]) == 0
     secret = secret_of(operator, "web")
     assert (files_of(machine)["web.token"], sent, units.jobs) == (f"{secret}\n", [secret], [])
+
+
+def store_for_unit(api, name, token):
+    file = systemd.SETTINGS / f"{name}.token"
+    systemd.write(file, f"{token}\n")
+    systemd.write(file.with_suffix(".env"), f"WEFT_HTTP_ADDR={api.registry}\n")
+    return file
+
+
+@pytest.mark.parametrize("outcome", [updates.UpdateOutcome.APPLIED, None, EnvironmentProblem("refused")])
+def test_units_get_their_current_secrets(operator, units, monkeypatch, outcome):
+    sent = []
+    jobs = []
+
+    def send(state_dir, update):
+        sent.append((state_dir.name, update.token))
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
+
+    gateway = "mesh-gateway/edge"
+    operator.call("PUT", "/v1/operator/machine/n1", {}, {"Add": [gateway]})
+    entries = {"services/web@two": "web", "gateways/mesh": gateway, "gateways/stopped": gateway}
+    files = {
+        store_for_unit(operator, name, local_secret("a lost key", entry)): entry
+        for name, entry in entries.items()
+    }
+    units.running |= {"weft-service@web@two.service", "weft-gateway@mesh.service"}
+    monkeypatch.setattr(unit_secrets, "send", send)
+    monkeypatch.setattr(systemd, "_systemctl", lambda *words: jobs.append((words[0], words[-1])))
+    assert run(["unit", "renew-secrets"]) == run(["unit", "renew-secrets"]) == 0
+    for file, entry in files.items():
+        assert (file.read_text(), file.stat().st_mode) == (f"{secret_of(operator, entry)}\n", 0o100600)
+    assert sent == [("web@two", secret_of(operator, "web"))]
+    restarted = ["weft-service@web@two.service"] * (outcome is not updates.UpdateOutcome.APPLIED)
+    assert jobs == [("restart", unit) for unit in (*restarted, "weft-gateway@mesh.service")]
+
+
+def test_renewal_leaves_tokens_unlisted_services_and_the_files_of_other_users(operator, monkeypatch):
+    outdated = local_secret("a lost key", "web")
+    stored = {
+        "services/web": "a deleted token",
+        "services/db": local_secret("a lost key", "db"),
+        "users/1000/web": outdated,
+    }
+    files = {store_for_unit(operator, name, token): token for name, token in stored.items()}
+    assert run(["unit", "renew-secrets"]) == 0
+    files[store_for_unit(operator, "services/web@two", outdated)] = outdated
+    monkeypatch.setattr(os, "geteuid", lambda: 54321)
+    assert run(["unit", "renew-secrets"]) == 0
+    assert {file: file.read_text().strip() for file in files} == files
 
 
 @pytest.mark.parametrize("source", ["login", "expiring"])
