@@ -32,7 +32,7 @@ from tests.support.real_processes.servers import TOKEN
 from weft.identity import credential
 from weft.kernel.files import read_token, write_private
 from weft.protocol.lineage import Lineage
-from weft.protocol.machines import entry_of_secret
+from weft.protocol.machines import subject_of_secret
 from weft.proxy_rules.claims import claims_of
 from weft_cli.client import login_store
 from weft_cli.discovery.state import restore
@@ -252,7 +252,7 @@ def test_enabled_instances_are_found_by_their_settings_files(folder, monkeypatch
 @since_0_6_0
 def test_local_secret_still_fits_its_machine_key(folder):
     key = read_token(MachineAccess("s1", folder).key_file)
-    assert entry_of_secret(key, read_token(folder / "kiosk.token")) == "kiosk"
+    assert subject_of_secret(key, read_token(folder / "kiosk.token")) == "kiosk"
 
 
 @since_0_6_0

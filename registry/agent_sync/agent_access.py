@@ -48,8 +48,9 @@ class AgentAccess(MachineAccess):
         except PermissionDenied:  # by the down policy
             return False
         except (TokenUnknown, NoServers) as error:
-            if isinstance(error, TokenUnknown):
-                self.on_unknown_token(secret)
+            if isinstance(error, TokenUnknown) and self.is_local_secret(secret):
+                self.ask_for_renewal()
+                return False
             is_cut_off = may_wait and self._callers.is_cut_off()
             instances = self._registered_by(secret) if is_cut_off or isinstance(error, TokenUnknown) else {}
             if instances and is_cut_off and self.shared_secret():

@@ -45,12 +45,14 @@ from .tables.authority import read_authority
 from .tables.autopilot import check_autopilot_index
 from .tables.change_watches import CHANGE_WATCHES, RUNNING_WATCHES
 from .tables.checks import require_check
+from .tables.cluster_version import version_of
 from .tables.intentions import INTENTION_DEFAULTS, INTENTIONS, Intention
 from .tables.join_tokens import JoinToken
 from .tables.last_restore import LAST_RESTORE, LastRestore, record_restore
 from .tables.makers import record_maker
 from .tables.members import admit_agent, check_name_available, remove_dead_holder, remove_member
 from .tables.peerings import PEERINGS, Peering
+from .tables.secret_generations import SECRET_GENERATIONS
 from .tables.services import GATEWAY_KINDS
 from .tables.shared_roles import TOKEN_BLOCKS, require_peering
 from .tables.spare_certificates import update_spares
@@ -83,6 +85,7 @@ class Since(IntEnum):
     RESTORES_KEEP_SECRETS_REVOKED = 50
     TOKENS_END_WITH_RULES = 50
     FREE_TEXTS = 50
+    SECRET_GENERATIONS = 51
 
 
 def run_as_then(draft: Draft, before: State, command: Command) -> Steps:
@@ -90,6 +93,8 @@ def run_as_then(draft: Draft, before: State, command: Command) -> Steps:
     _refuse_as_then(before, command)
     _validate_as_then(draft, command)
     value = yield from _handle_as_then(draft, command)
+    if max(command.version, version_of(before)) < Since.SECRET_GENERATIONS:  # the table was empty until then
+        draft.delete(SECRET_GENERATIONS, *draft.state[SECRET_GENERATIONS].values())
     if command.HasField("author"):
         number = yield from _record_change_as_then(draft, before, command)
         value = number if command.HasField("apply_entries") else value

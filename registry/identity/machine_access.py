@@ -9,7 +9,14 @@ from weft.kernel.files import read_token
 from weft.kernel.presence import exists
 from weft.kernel.saver import saver_of
 from weft.pb.catalog.v1.command_pb2 import Registrant
-from weft.protocol.machines import KEY_FILE, LOCAL_PREFIX, REFUSAL_FILE, entry_of_secret, keyed_code
+from weft.protocol.machines import (
+    KEY_FILE,
+    LOCAL_PREFIX,
+    REFUSAL_FILE,
+    keyed_code,
+    split_subject,
+    subject_of_secret,
+)
 
 from ..acl.caller import Caller
 from .machine_tokens import ENTRY, PROOF, Claim, is_signed, parse_claim
@@ -27,6 +34,7 @@ class MachineAccess:
     def __init__(self, node: str = "", data_dir: Path | None = None) -> None:
         """Reads the machine's key, or makes it. Raises ConfigError."""
         self.node = node
+        self.generations: dict[str, int] = {}  # the newest that was used of each entry's local secret
         self._renewal_asked_at = -math.inf
         self.key_file = data_dir.absolute() / KEY_FILE if data_dir else None
         self._is_saved = self.key_file is None or exists(self.key_file)
@@ -51,13 +59,16 @@ class MachineAccess:
         asks the servers."""
         return False
 
-    def on_unknown_token(self, token: str) -> None:
-        """If the token stands for a local secret, has systemd renew the secrets that its units store."""
+    def is_local_secret(self, token: str) -> bool:
+        """Whether the token is a local secret of any key, or stands for one. Unlike a token, one that the
+        servers refuse keeps no instance."""
+        return token.startswith(LOCAL_PREFIX) or self.stands_for_local_secret(token)
+
+    def ask_for_renewal(self) -> None:
+        """Has systemd renew the local secrets that its units store."""
         runtime_dir = os.environ.get("RUNTIME_DIRECTORY", "").partition(":")[0]
-        if not (runtime_dir and (token.startswith(LOCAL_PREFIX) or self.stands_for_local_secret(token))):
-            return
         now = asyncio.get_running_loop().time()
-        if now >= self._renewal_asked_at + RENEWAL_PAUSE_S:
+        if runtime_dir and now >= self._renewal_asked_at + RENEWAL_PAUSE_S:
             self._renewal_asked_at = now
             saver_of(Path(runtime_dir)).save(Path(runtime_dir, REFUSAL_FILE), b"")
 
@@ -74,9 +85,14 @@ class MachineAccess:
 
     def resolve_local_secret(self, secret: str) -> str:
         """Returns the machine token for a local secret, and any other secret as it is."""
-        entry = entry_of_secret(self._key, secret) if secret.startswith(LOCAL_PREFIX) else ""
-        shared = self.shared_secret() if entry else ""
-        return Claim(self.node, ENTRY, entry).token(shared) if shared else secret
+        subject = subject_of_secret(self._key, secret) if secret.startswith(LOCAL_PREFIX) else ""
+        shared = self.shared_secret() if subject else ""
+        if not shared:
+            return secret
+        entry, generation = split_subject(subject)
+        if generation > self.generations.get(entry, 0):
+            self.generations[entry] = generation
+        return Claim(self.node, ENTRY, subject).token(shared)
 
     def stands_for_local_secret(self, token: str) -> bool:
         """Whether `resolve_local_secret` has made this token. It asks no server, and so not the list."""

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import NamedTuple
 
-from weft.protocol.machines import keyed_code
+from weft.protocol.machines import keyed_code, split_subject
 
 from ..acl.caller import Caller
 from ..acl.runs import Runs
@@ -19,6 +19,7 @@ from ..catalog.state import State
 from ..catalog.tables.machines import MACHINES, entries_of, machine_accessor
 from ..catalog.tables.members import MEMBERS
 from ..catalog.tables.registrants import REGISTRANTS, REGISTRANTS_BY_PROOF, Registrant
+from ..catalog.tables.secret_generations import generation_of
 
 PREFIX = "weft-machine"
 ENTRY = "entry"
@@ -54,16 +55,25 @@ def vouch(shared_secret: str, proof: str) -> str:
 
 
 def caller_of(state: State, claim: Claim) -> Caller | None:
-    """Returns the rights of a verified claim, or None if the token that it stands for keeps no instance."""
+    """Returns the rights of a verified claim, or None if the secret that it stands for is dead.
+
+    That is a local secret whose place another has taken, or an ended token that keeps no instance.
+    """
     node = claim.node
     if claim.kind == ENTRY:
-        entries = frozenset((claim.subject,)).intersection(entries_of(state, node))
-        runs = Runs(node, entries, reads_catalog=bool(entries), wanted=claim.subject)
-        holder = f"{claim.subject} on {node}"
-        accessor_id = machine_accessor(node, claim.subject)
-        conditions = (unchanged(state, MACHINES, node),)
-        return Caller(runs.reads, accessor_id, holder=holder, runs=runs, conditions=conditions)
+        entry, generation = split_subject(claim.subject)
+        is_replaced = generation != generation_of(state, node, entry) and entry in entries_of(state, node)
+        return None if is_replaced else entry_caller(state, node, entry)
     return ended_caller(state, list(state[REGISTRANTS_BY_PROOF].prefix((node, claim.subject))))
+
+
+def entry_caller(state: State, node: str, entry: str) -> Caller:
+    """Returns the rights of a local secret. It runs nothing while the machine's list lacks its entry."""
+    entries = frozenset((entry,)).intersection(entries_of(state, node))
+    runs = Runs(node, entries, reads_catalog=bool(entries), wanted=entry)
+    holder = f"{entry} on {node}"
+    conditions = (unchanged(state, MACHINES, node),)
+    return Caller(runs.reads, machine_accessor(node, entry), holder=holder, runs=runs, conditions=conditions)
 
 
 def ended_caller(state: State, rows: list[Registrant]) -> Caller | None:

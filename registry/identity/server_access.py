@@ -16,7 +16,7 @@ from ..catalog.tables.registrants import REGISTRANTS_BY_ACCESSOR, REGISTRANTS_BY
 from .authenticator import Authenticator
 from .errors import TokenUnknown
 from .machine_access import MachineAccess
-from .machine_tokens import ENTRY, Claim, caller_of, ended_caller, vouch
+from .machine_tokens import ended_caller, entry_caller, vouch
 
 
 class ServerAccess(MachineAccess):
@@ -41,7 +41,9 @@ class ServerAccess(MachineAccess):
             if self._authenticator:
                 self._authenticator.caller(state, secret)
         except TokenUnknown:
-            self.on_unknown_token(secret)
+            if self.is_local_secret(secret):
+                self.ask_for_renewal()
+                return False
             return state[REGISTRANTS_BY_PROOF].has_prefix((self.node, self.proof(secret)))
         return False
 
@@ -78,7 +80,7 @@ class ServerAccess(MachineAccess):
             return UNRESTRICTED
         for entry in entries_of(state, self.node):
             if accessor_id == machine_accessor(self.node, entry):
-                return caller_of(state, Claim(self.node, ENTRY, entry))
+                return entry_caller(state, self.node, entry)
         rows = state[REGISTRANTS_BY_ACCESSOR].prefix((accessor_id, self.node))
         token = self._authenticator.by_accessor(state, accessor_id)
         return token or ended_caller(state, [row for row in rows if row.proof])

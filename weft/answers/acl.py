@@ -99,6 +99,9 @@ class Runs(TypedDict):
     Services: Annotated[list[str], "That entry, if the machine's list has it."]
     Instances: Annotated[dict[str, str], "For agents. The entry of each instance that an ended token keeps."]
     ReadsCatalog: bool
+    Generations: NotRequired[
+        Annotated[dict[str, int], "The generation of each listed entry's local secret, unless it is 0."]
+    ]
 
 
 class Token(Grants):

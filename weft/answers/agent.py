@@ -31,6 +31,9 @@ class LocalMachine(TypedDict):
     Instances: NotRequired[
         Annotated[dict[str, str], "Only with a local secret. The list's entry for each instance here, by id."]
     ]
+    Generations: NotRequired[
+        Annotated[dict[str, int], "Only with a local secret. The newest that was used here, by entry."]
+    ]
 
 
 # The process

@@ -5,6 +5,7 @@ An entry is the name of a service, such as `orders`, or a gateway's kind and nam
 """
 
 import hmac
+import re
 
 KEY_FILE = "machine.key"
 """The file in the data directory of an agent or a server from which the local secrets are derived."""
@@ -16,6 +17,7 @@ GATEWAY_KINDS = ("mesh-gateway", "ingress-gateway", "api-gateway", "terminating-
 SIDECAR_SUFFIX = "-sidecar-proxy"  # an entry covers the service's sidecar too
 LOCAL_PREFIX = "weft-local:"
 _CODE_CHARS = 32  # 128 bits
+_WITH_GENERATION = re.compile(r"(.+)@([1-9][0-9]{0,18})")
 
 
 def gateway_entry(kind: str, name: str) -> str:
@@ -33,17 +35,33 @@ def keyed_code(key: str, purpose: str, text: str) -> str:
     return hmac.digest(key.encode(), f"weft {purpose} 1\0{text}".encode(), "sha256").hex()[:_CODE_CHARS]
 
 
-def local_secret(key: str, entry: str) -> str:
+def subject_of(entry: str, generation: int) -> str:
+    """What a local secret is made for. The servers give an entry a new generation when they revoke it."""
+    return f"{entry}@{generation}" if generation else entry
+
+
+def split_subject(subject: str) -> tuple[str, int]:
+    match = _WITH_GENERATION.fullmatch(subject)
+    return (match[1], int(match[2])) if match else (subject, 0)
+
+
+def local_secret(key: str, entry: str, generation: int = 0) -> str:
     """The token with which a program runs `entry`. It works only at the agent or server that has `key`."""
-    return f"{LOCAL_PREFIX}{entry}:{keyed_code(key, 'local secret', entry)}"
+    subject = subject_of(entry, generation)
+    return f"{LOCAL_PREFIX}{subject}:{keyed_code(key, 'local secret', subject)}"
 
 
 def claimed_entry(secret: str) -> str:
     """Returns the entry that a local secret names, without verifying it, or "" for any other text."""
+    return split_subject(_claimed_subject(secret))[0]
+
+
+def subject_of_secret(key: str, secret: str) -> str:
+    """Returns the subject of a local secret that was derived from `key`, or "" for any other text."""
+    subject = _claimed_subject(secret)
+    expected = local_secret(key, *split_subject(subject))
+    return subject if hmac.compare_digest(expected.encode(), secret.encode()) else ""
+
+
+def _claimed_subject(secret: str) -> str:
     return secret.removeprefix(LOCAL_PREFIX).rpartition(":")[0] if secret.startswith(LOCAL_PREFIX) else ""
-
-
-def entry_of_secret(key: str, secret: str) -> str:
-    """Returns the entry of a local secret that was derived from `key`, or "" for any other text."""
-    entry = claimed_entry(secret)
-    return entry if hmac.compare_digest(local_secret(key, entry).encode(), secret.encode()) else ""

@@ -84,9 +84,9 @@ def remove(
 ) -> None:
     """Take services or gateways off the list of NODE, and revoke their instances there.
 
-    Their open calls fail, so run `weft disable` on NODE first unless you distrust it. The command needs
-    `acl = "write"`. If nothing differs, it prints the line `unchanged`. It exits with 1 if an instance has a
-    token with which it registers again.
+    Their open calls fail, so run `weft disable` on NODE first unless you distrust it. Their local secrets end
+    for good. The command needs `acl = "write"`. If nothing differs, it prints the line `unchanged`. It exits
+    with 1 if an instance has a token with which it registers again.
     """
     change = _change(api, form, node, {"Remove": _require_entries(services, gateways)})
     if not change["Changed"]:

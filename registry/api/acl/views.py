@@ -21,6 +21,8 @@ from ...catalog.tables.acl_binding_rules import BindingRule
 from ...catalog.tables.acl_policies import Policy, get_policy
 from ...catalog.tables.acl_roles import Grants, Role, get_role
 from ...catalog.tables.acl_tokens import Login, Token
+from ...catalog.tables.machines import entries_of
+from ...catalog.tables.secret_generations import SECRET_GENERATIONS
 from ...catalog.tables.shared_roles import exported_to, shareable_roles
 
 _UNHASHED = ("SecretID", "SharedWith", "CreateTime", "Hash", "CreateIndex", "ModifyIndex")
@@ -70,6 +72,10 @@ def render_machine_token(caller: Caller, runs: Runs, state: State) -> answers.To
         "Instances": dict(runs.instances),
         "ReadsCatalog": runs.reads_catalog,
     }
+    listed = entries_of(state, runs.node)
+    rows = state[SECRET_GENERATIONS].prefix((runs.node,))
+    if generations := {row.entry: row.number for row in rows if row.entry in listed}:
+        shown["Runs"]["Generations"] = generations
     return shown
 
 

@@ -35,6 +35,7 @@ async def get_machine(call: Call) -> Reply:
     }
     if call.parts.machine.stands_for_local_secret(extract_token("", call.headers)):
         shown["Instances"] = {row.id: row.entry for row in call.parts.agent.services()}
+        shown["Generations"] = dict(call.parts.machine.generations)
     return call.json(shown)
 
 

@@ -1,4 +1,7 @@
-"""When a cluster restores its own snapshot, revoked leaves stay revoked, and the others stay revocable."""
+"""When a cluster restores its own snapshot, revoked leaves and local secrets stay revoked.
+
+The other leaves stay revocable.
+"""
 
 from collections.abc import Iterator
 
@@ -8,6 +11,7 @@ from ..tables.holders import LEAF_HOLDERS
 from ..tables.leaves import LEAVES
 from ..tables.members import agent_leaf_key
 from ..tables.revocations import REVOCATIONS
+from ..tables.secret_generations import SECRET_GENERATIONS, generation_of
 
 
 def keep_revocations(draft: Draft, before: State) -> Iterator[None]:
@@ -16,6 +20,10 @@ def keep_revocations(draft: Draft, before: State) -> Iterator[None]:
         return
     for revocation in before[REVOCATIONS].values():
         draft.put(REVOCATIONS, revocation)
+        yield
+    for row in before[SECRET_GENERATIONS].values():
+        if row.number > generation_of(draft.state, row.node, row.entry):
+            draft.put(SECRET_GENERATIONS, row)
         yield
     for leaf in before[LEAVES].values():
         if not leaf.instance_key.startswith(agent_leaf_key("")):  # an agent's record admits the agent

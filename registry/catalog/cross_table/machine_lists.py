@@ -1,4 +1,4 @@
-"""The command that changes a machine's list. Taking an entry off revokes its instances on that node."""
+"""The command that changes a machine's list. Taking an entry off revokes its instances and its secret."""
 
 from collections.abc import Collection, Iterable
 from dataclasses import replace
@@ -16,6 +16,7 @@ from ..tables.machines import MACHINES, adders_of, check_entries, entries_of, se
 from ..tables.members import MEMBERS, Member
 from ..tables.registrants import REGISTRANTS
 from ..tables.removed_agents import REMOVED_AGENTS, RemovedAgent
+from ..tables.secret_generations import revoke_local_secrets
 from ..tables.services import SERVICES
 
 CHANGED = "changed"
@@ -55,6 +56,7 @@ def _apply_change_machine(draft: Draft, command: enrolment_pb2.ChangeMachine) ->
         return ""
     for service_id in instances_of(draft.state, node, before - after):
         revoke_instance(draft, node, service_id)
+    revoke_local_secrets(draft, node, before - after)
     set_entries(
         draft, node, after, adders_of(draft.state, node) | dict.fromkeys(after - before, command.accessor_id)
     )

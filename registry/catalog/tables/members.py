@@ -23,9 +23,10 @@ from ..table import Table
 from .acl_tokens import TOKENS, Token, put_token, token_from_pb, token_to_pb, validate_token
 from .join_tokens import JOIN_TOKENS, JoinToken
 from .leaves import LEAVES, LeafRecord, leaves_of, put_leaf, serial_bytes
-from .machines import give_list
+from .machines import entries_of, give_list
 from .nodes import NODES
 from .removed_agents import REMOVED_AGENTS, record_removal
+from .secret_generations import revoke_local_secrets
 from .services import SERVICES
 
 JOINED = "joined"
@@ -209,7 +210,11 @@ def admit_agent(
     draft.put(MEMBERS, replace(joined, is_ephemeral=command.is_ephemeral, spelling=spelling))
     draft.delete_key(REMOVED_AGENTS, command.node)
     keeps_own = is_returning and not is_unused_node_token(row, command.node)
+    listed = set(entries_of(draft.state, command.node))
     give_list(draft, command.node, row.services, keeps_own=keeps_own)
+    was_replaced = is_returning and member is not None  # and it brings the key of its old secrets back
+    stay = () if was_replaced else entries_of(draft.state, command.node)
+    revoke_local_secrets(draft, command.node, listed.difference(stay))
     put_leaf(draft, agent_leaf_key(command.node), command.leaf)
     return JOINED
 
@@ -371,8 +376,10 @@ def _apply_record_agent_leaf(draft: Draft, command: enrolment_pb2.RecordAgentLea
 @handles("remove_agent")
 def _apply_remove_agent(draft: Draft, command: enrolment_pb2.RemoveAgent) -> str:
     if rules.NAME.fullmatch(command.node):
+        listed = set(entries_of(draft.state, command.node))
         # Record the removal even if the member was already reaped, because its agent may come back.
         record_removal(draft, command.node)
+        revoke_local_secrets(draft, command.node, listed.difference(entries_of(draft.state, command.node)))
     return remove_member(draft, command.node)
 
 

@@ -68,7 +68,16 @@ class Site:
 
     async def secret(self, entry):
         file = Path((await self.machine.told("GET", "/v1/agent/machine", token=""))["KeyFile"])
-        return local_secret(read_token(file), entry)
+        key = read_token(file)
+        own = await self.machine.told("GET", "/v1/acl/token/self", token=local_secret(key, "*"))
+        return local_secret(key, entry, own["Runs"].get("Generations", {}).get(entry, 0))
+
+    async def runs(self, secret, service="web"):
+        await self.forget_tokens()
+        return (await self.machine.call("PUT", f"{REGISTER}?credential", {"Name": service}, secret))[0] == 200
+
+    async def snapshot(self):
+        return (await self.server.client.call("GET", "/v1/snapshot", X_Consul_Token=MANAGEMENT))[2]
 
     async def person(self):
         return await self.server.told("PUT", "/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "web"}]})
@@ -138,6 +147,76 @@ async def test_local_secret_runs_its_service_only_while_the_list_names_it(site):
     assert not (site.accepts(credential) or await site.reports(secret) or site.instances())
     if site.machine is not site.server:  # its supervisor cleans up
         await site.machine.told("PUT", "/v1/agent/service/deregister/web", token=secret)
+
+
+async def test_revoked_secret_stays_dead_when_its_service_returns(site, asks_for_renewal):
+    await site.change(Add=["web", "orders"])
+    of_orders = await site.secret("orders")
+    revoked = []
+    for _ in range(2):
+        revoked.append(await site.secret("web"))
+        await site.deploy(revoked[-1])
+        await site.change(Remove=["web"])
+        await site.change(Add=["web"])
+    await site.forget_tokens()
+    assert await asks_for_renewal(revoked[-1])
+    assert not any([await site.runs(secret) for secret in revoked])
+
+    credential = await site.deploy(await site.secret("web"))
+    for secret in revoked:
+        for request in (
+            ("PUT", f"{REGISTER}?credential", WEB),
+            ("PUT", "/v1/agent/check/pass/service:web"),
+            ("PUT", "/v1/agent/service/deregister/web"),
+            ("GET", "/v1/health/service/web"),
+        ):
+            assert (await site.machine.call(*request, token=secret))[0] == 403, request
+    assert site.accepts(credential) and await site.runs(of_orders, "orders")
+    forged = revoked[0].rpartition(":")[2]
+    assert not await site.runs(f"{(await site.secret('web')).rpartition(':')[0]}:{forged}")
+
+
+@pytest.mark.parametrize("query", ["", "?revive-secrets"])
+async def test_restore_revives_no_local_secret(site, query):
+    await site.change(Add=["web"])
+    revoked = await site.secret("web")
+    await site.deploy(revoked)
+    archive = await site.snapshot()
+    await site.change(Remove=["web"])
+    await site.change(Add=["web"])
+    current = await site.secret("web")
+    await site.server.told("PUT", f"/v1/snapshot{query}", archive)
+    assert (await site.runs(revoked), await site.runs(current)) == (False, True)
+
+
+@pytest.mark.parametrize("event", ["removed", "replaced", "unlisted"])
+@at_server
+async def test_machine_that_joins_again_with_its_key_gets_no_revoked_secret_back(site, event):
+    async def is_accepted():
+        secret = site.machine.client.registry._tokens.joined_token
+        return secret and (await site.server.call("GET", "/v1/acl/token/self", token=secret))[0] == 200
+
+    async def join(folder, *services):
+        wish = {"Node": "vm1", "Services": services}
+        token = (await site.server.told("PUT", "/v1/join-token", wish))["Token"]
+        site.folder = home / folder
+        await site.start_agent(join_token=token)
+        await until(is_accepted, "it has joined")
+
+    home = site.folder
+    await join("first", "web")
+    revoked = await site.secret("web")
+    assert await site.runs(revoked)
+    await site.agents.aclose()
+    if event == "removed":
+        await site.server.told("DELETE", "/v1/operator/agent/vm1")
+    elif event == "replaced":
+        await join("second", "web")
+        assert not await site.runs(revoked)
+    else:
+        await join("second")
+    await join("first", "web")
+    assert (await site.runs(revoked), await site.runs(await site.secret("web"))) == (False, True)
 
 
 async def test_removal_names_the_token_with_which_an_instance_returns(site):

@@ -8,14 +8,16 @@ import pytest
 from registry.acl.secrets import SealedSecret
 from registry.catalog.apply import raise_if_refused
 from registry.catalog.cross_table import liveness
+from registry.catalog.cross_table.machine_lists import change_machine
 from registry.catalog.expiry import expire, is_expiry_due
 from registry.catalog.old_logs import Since
 from registry.catalog.servers import ID_META, SERVER_SERVICE
 from registry.catalog.snapshot import decode, encode
+from registry.catalog.tables import removed_agents
 from registry.catalog.tables.acl_roles import Grants, NodeIdentity
 from registry.catalog.tables.acl_tokens import Token, get_token
 from registry.catalog.tables.checks import NODE_ALIVE_ID
-from registry.catalog.tables.cluster_version import COMMAND_VERSION
+from registry.catalog.tables.cluster_version import CLUSTER_VERSION, COMMAND_VERSION, ClusterVersion
 from registry.catalog.tables.join_tokens import (
     JOIN_TOKENS,
     JOIN_TOKENS_BY_END,
@@ -37,6 +39,7 @@ from registry.catalog.tables.members import (
     remove_agent,
 )
 from registry.catalog.tables.nodes import NODES
+from registry.catalog.tables.secret_generations import SECRET_GENERATIONS, generation_of
 from registry.catalog.tables.services import Service
 from registry.errors import Conflict, CredentialRefused, InvalidCommand
 from tests.support.control_plane.acl import acl_id
@@ -375,3 +378,49 @@ def test_log_lets_no_other_host_replace_a_live_agent(world, spelling, silent_ms,
     with nullcontext() if is_replaced else pytest.raises(Conflict, match=r"vm\.1 becomes the node vm-1"):
         redeem(world, token_id="f" * 16, key_digest=OTHER_KEY, spelling="vm.1")
     assert (world.state[MEMBERS].get(("vm-1",)).join_token != ID) == is_replaced
+
+
+def listing(world: MemoryCatalog, version: int, *, add: bool) -> None:
+    entries = (["web"], []) if add else ([], ["web"])
+    command = change_machine(stamp(), "vm-1", *entries, "operator")
+    command.version = version
+    world.do(command)
+
+
+def test_each_revocation_gives_a_new_generation_that_a_snapshot_keeps(world: MemoryCatalog) -> None:
+    redeem(world)
+    generations = []
+    for add in (True, False, True, False):
+        listing(world, COMMAND_VERSION, add=add)
+        generations.append(generation_of(decode(encode(world.state)), "vm-1", "web"))
+    assert generations == [0, 1_000, 1_000, 1_001]
+
+
+def test_revocations_of_an_old_log_leave_no_generation(world: MemoryCatalog) -> None:
+    version = Since.SECRET_GENERATIONS - 1
+    world.state = world.state.replace(slots=world.state.slots | {CLUSTER_VERSION: ClusterVersion(version)})
+    redeem(world, version)
+    for add in (True, False, True):
+        listing(world, version, add=add)
+    removal = remove_agent(stamp(), "vm-1")
+    removal.version = version
+    world.do(removal)
+    assert not len(world.state[SECRET_GENERATIONS])
+
+
+def test_late_command_of_the_previous_version_revives_no_secret(world: MemoryCatalog) -> None:
+    redeem(world)
+    for add in (True, False):
+        listing(world, COMMAND_VERSION, add=add)
+    listing(world, Since.SECRET_GENERATIONS - 1, add=True)
+    assert generation_of(world.state, "vm-1", "web") == 1_000
+
+
+def test_generations_go_once_the_removal_is_forgotten(world: MemoryCatalog, monkeypatch) -> None:
+    monkeypatch.setattr(removed_agents, "REMOVED_AGENTS_MAX", 1)
+    redeem(world)
+    listing(world, COMMAND_VERSION, add=True)
+    world.do(remove_agent(stamp(), "vm-1"))
+    assert generation_of(world.state, "vm-1", "web")
+    world.do(remove_agent(stamp(), "vm-2"))
+    assert not len(world.state[SECRET_GENERATIONS])
