@@ -264,6 +264,26 @@ def test_port_of_mesh_discovery_outlives_the_unit_the_agent_and_the_server(joine
         weft(joined, "disable stock || true")
 
 
+@pytest.mark.parametrize("event", ["listed again", pytest.param("lost data", marks=pytest.mark.long)])
+def test_units_get_new_local_secrets_by_themselves(serving: Booted, event: str) -> None:
+    files = ("services/shop", "services/web", "gateways/ingress")
+
+    def stored() -> set[str]:
+        return {serving.run("cat", f"/etc/weft/{name}.token") for name in files}
+
+    before = stored()
+    application = serving.shows("shop", "MainPID")
+    if event == "listed again":
+        operator(serving, "machine remove vm1 shop web --gateway api")
+    else:
+        serving.run("sh", "-ec", "systemctl stop weft-agent; rm -r /var/lib/private/weft-agent")
+        join(serving)
+    operator(serving, "machine add vm1 shop web --gateway api")
+    eventually(lambda: not stored() & before, "each unit has a new secret")
+    eventually(lambda: is_whole(serving), "the mesh is whole again")
+    assert serving.shows("shop", "MainPID") == application
+
+
 def test_services_and_gateways_restart_while_the_servers_are_down(serving: Booted) -> None:
     serving.run("systemctl", "stop", "weft-server")
     serving.run("systemctl", "restart", *PROXIES)

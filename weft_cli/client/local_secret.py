@@ -1,6 +1,7 @@
 """Finds the local secret with which a command without a token acts for a service on its machine's list.
 
-Root derives it from the machine's key. A named user reads the file that `weft machine token --user` wrote.
+Root derives it from the machine's key and the entry's generation. A named user reads the file that
+`weft machine token --user` wrote.
 """
 
 import os
@@ -18,7 +19,7 @@ from ..views.output import say
 from .api import ApiClient, ApiError, is_local
 
 if TYPE_CHECKING:
-    from weft.answers.acl import Token
+    from weft.answers.acl import Runs, Token
     from weft.answers.agent import LocalMachine
 
 USERS = Path("/etc/weft/users")
@@ -27,12 +28,13 @@ USERS = Path("/etc/weft/users")
 ROUTE = "/v1/agent/machine"
 RETRY_S = 1.0
 AGAIN_S = 0.5  # for asking again in an outage, which must not hold up each request
-_ANY_ENTRY = "weft"  # its secret proves that we have the key, whether or not it is on the list
+_ANY_ENTRY = "*"  # its secret proves that we have the key; no list can name it, so it is never revoked
 
 
 class _Found(NamedTuple):
     secret: str
     node: str
+    key: str
 
 
 class LocalSecret:
@@ -65,15 +67,14 @@ class LocalSecret:
             self._is_settled = True
             return
         self._found = found
-        asking = api.with_token(found.secret)
         try:
-            counts = is_listed(asking.fresh_copy(AGAIN_S) if self.doubt else asking, self.entry)
+            secret = _working_secret(api.fresh_copy(AGAIN_S) if self.doubt else api, found, self.entry)
         except (ApiError, Unavailable) as error:
             self.secret = found.secret
             self.doubt = error
             return
-        self.secret = found.secret if counts else ""
-        self.remedy = "" if counts else f"have an operator run `weft machine add {found.node} {self.entry}`"
+        self.secret = secret
+        self.remedy = "" if secret else _remedy(found, self.entry)
         self.doubt = None
         self._is_settled = True
 
@@ -84,8 +85,8 @@ class LocalSecret:
         key = _read_key(machine)
         if self._instance:
             self.entry = _entry_of_instance(api, key, self._instance) or self.entry
-        if secret := self.entry and _secret_for(self.entry, key):
-            return _Found(secret, machine["Node"])
+        if secret := self.entry and _secret_for(api, self.entry, key):
+            return _Found(secret, machine["Node"], key)
         if not key and os.geteuid() != 0:
             grant = f"weft machine token {self.entry or 'SERVICE'} --user {_user_name()}"
             self.remedy = f"run this as root, or have root run `{grant}`"
@@ -161,11 +162,29 @@ def _read_key(machine: LocalMachine) -> str:
     return read_token(path) if os.access(path, os.R_OK) else ""
 
 
-def _secret_for(entry: str, key: str) -> str:
+def _secret_for(api: ApiClient, entry: str, key: str) -> str:
+    """Root begins with the generation that the agent has seen, which is all that it can know in an outage."""
     if key:
-        return local_secret(key, entry)
+        machine = _fetch_machine(api.with_token(local_secret(key, _ANY_ENTRY)))
+        return local_secret(key, entry, machine.get("Generations", {}).get(entry, 0) if machine else 0)
     path = user_file(os.geteuid(), entry)
     return read_token(path) if os.access(path, os.R_OK) else ""
+
+
+def _working_secret(api: ApiClient, found: _Found, entry: str) -> str:
+    """Returns the secret that may run `entry`, or "". Raises WeftError if no server can tell."""
+    if is_listed(api.with_token(found.secret), entry):
+        return found.secret
+    runs = _fetch_runs(api.with_token(local_secret(found.key, _ANY_ENTRY))) if found.key else None
+    if runs is None:
+        return ""
+    current = local_secret(found.key, entry, runs.get("Generations", {}).get(entry, 0))
+    return current if current != found.secret and is_listed(api.with_token(current), entry) else ""
+
+
+def _remedy(found: _Found, entry: str) -> str:
+    listing = f"have an operator run `weft machine add {found.node} {entry}`"
+    return listing if found.key else f"{listing}, and root `weft machine token {entry} --user {_user_name()}`"
 
 
 def _entry_of_instance(api: ApiClient, key: str, instance_id: str) -> str:
@@ -188,13 +207,18 @@ def _secrets_of_user() -> list[str]:
 
 def is_listed(api: ApiClient, entry: str) -> bool:
     """Whether `api` has a local secret that may run `entry`. Raises WeftError if no server can tell."""
+    runs = _fetch_runs(api)
+    return runs is not None and entry in runs["Services"]
+
+
+def _fetch_runs(api: ApiClient) -> Runs | None:
     try:
         token: Token = api.get("/v1/acl/token/self")
     except ApiError as error:
         if _is_transient(error):
             raise
-        return False  # access control is off, or the secret is of another agent
-    return "Runs" in token and entry in token["Runs"]["Services"]
+        return None  # access control is off, or the secret is revoked or of another agent
+    return token.get("Runs")
 
 
 def _is_transient(error: ApiError) -> bool:

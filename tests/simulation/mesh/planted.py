@@ -140,7 +140,9 @@ def deletion_revokes_nothing() -> None:
     """A leaked token was deleted, and its instances were served as before."""
     from registry.api.acl import tokens
 
-    _replace(tokens, "revoke_by_token", tokens.release_instances)
+    _replace(
+        tokens, "revoke_by_token", lambda stamp, accessor, **_: tokens.release_instances(stamp, accessor)
+    )
 
 
 @planted

@@ -99,7 +99,7 @@ class Rights:
             return True
         self._ever_listed.add((host.name, service))
         for instance in self.revoked:
-            if (instance.host, instance.service) == (host, service):  # its local secret works again
+            if (instance.host, instance.service) == (host, service):  # it finds its new local secret
                 self._world.promises.access.removals.pop(instance, None)
         shells = [unit.host for unit in self._cluster.nodes if unit.host.boot]
         ends = KERNEL.now + JOIN_S

@@ -217,6 +217,21 @@ def test_other_user_has_only_the_secrets_that_root_gave(operator, monkeypatch, c
     )
 
 
+def test_root_finds_the_new_secret_of_a_service_that_returns_and_a_user_does_not(
+    operator, monkeypatch, capsys
+):
+    file = finder.user_file(os.geteuid(), "web")
+    assert run(["machine", "token", "web", "--out", str(file)]) == 0
+    for verb in ("remove", "add"):
+        assert run(["machine", verb, "n1", "web", *AS_OPERATOR]) == 0
+    register = ["services", "register", "--name=web"]
+    assert (run(register), run([*register, "--token-file", str(file)])) == (0, 1)
+    assert operator.with_token(secret_of(operator, "web")).get(finder.ROUTE)["Generations"]["web"]
+    monkeypatch.setattr(finder, "_read_key", lambda _: "")
+    assert run(register) == 1
+    assert "`weft machine token web --user " in capsys.readouterr().err
+
+
 def test_secret_file_is_private_and_replaces_a_link(operator, tmp_path, capsys):
     write_private(target := tmp_path / "target", b"kept")
     (out := tmp_path / "web.token").symlink_to(target)
@@ -244,6 +259,13 @@ def test_secret_counts_while_no_server_can_tell_and_until_one_says_no(fake, key)
     fake.answers({"Runs": {"Services": []}}, "/v1/acl/token/self")
     api.with_token(api.token).get("/v1/agent/checks")
     assert fake.tokens[-1] is None
+
+
+def test_secret_has_the_generation_that_the_agent_has_seen_while_no_server_can_tell(fake, key, tmp_path):
+    fake.answers({"Node": "n1", "KeyFile": str(tmp_path / KEY_FILE), "Generations": {"web": 7}}, finder.ROUTE)
+    fake.answers(b"No known Consul servers", "/v1/acl/token/self", status=500)
+    finder.for_entry(ApiClient(fake.address), "web").get("/v1/agent/checks")
+    assert fake.tokens[-1] == local_secret(key, "web", 7)
 
 
 def test_secret_is_found_once_the_agent_is_back(fake, key):
