@@ -238,6 +238,26 @@ def test_running_service_moves_to_its_local_secret_and_leaves_with_its_entry(sit
         await_call(web, "moved")
 
 
+def test_running_service_returns_with_a_new_secret_when_it_is_listed_again(site, web, capsys):
+    def secret():
+        assert run(["machine", "token", "again", site.address]) == 0
+        return capsys.readouterr().out.split()[-1]
+
+    def change(verb):
+        assert run(["machine", verb, "vm", "again", site.address, f"--token={TOKEN}"]) == 0
+
+    change("add")
+    revoked = secret()
+    with site.running("again") as (supervisor, output):
+        await_call(web, "again")
+        change("remove")
+        output.expect("weft machine add vm again")
+        change("add")
+        await_call(web, "again")
+        assert supervisor.exit_code is None and secret() != revoked
+        assert run(["services", "register", "--name=again", site.address, f"--token={revoked}"]) == 1
+
+
 def test_named_user_runs_only_what_root_has_given_it(tmp_path):
     as_user = "setpriv --reuid {} --regid 65534 --clear-groups env --chdir=/ HOME=/nonexistent".format
     with lan(tmp_path) as machines:
