@@ -37,6 +37,15 @@ class Caller:
     # The rows of the catalog that give these rights. The caller's writes take effect only while they do.
     conditions: tuple[Condition, ...] = field(default=(), compare=False)
 
+    @property
+    def is_instance(self) -> bool:
+        return self.runs is not None and self.runs.is_instance
+
+    def require_token(self) -> None:
+        """Refuses an instance's credential, for a right that would outlast it. Raises PermissionDenied."""
+        if self.is_instance:
+            raise self.denied_error(f"service:{Access.WRITE.word}")
+
     def require(self, resource: str, label: str, access: Access) -> None:
         """Raises PermissionDenied unless the caller has `access` to the `resource` named `label`."""
         if not self.may.allows(resource, label, access):

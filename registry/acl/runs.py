@@ -22,8 +22,8 @@ _READS_CATALOG = Authorizer(
 class Runs:
     """What a caller may run on `node`: any instance of `entries`, and the single `instances`.
 
-    Three callers have it. A local secret has the entry `wanted`, if the machine's list has it. A token that
-    has ended keeps the instances that it registered. An agent has all of its machine.
+    Three callers have it. A local secret has the entry `wanted`, if the machine's list has it. A credential
+    has its instance, as has an ended token on the few routes that know it. An agent has all of its machine.
     """
 
     node: str
@@ -35,7 +35,8 @@ class Runs:
     is_assumed: bool = False  # no server could check the token, which may well have more rights
 
     @property
-    def is_ended_token(self) -> bool:
+    def is_instance(self) -> bool:
+        """Whether the caller only keeps instances that a token has registered."""
         return not (self.wanted or self.is_agent)
 
     def allows(self, node: str, service_id: str, entry: str) -> bool:
@@ -56,8 +57,8 @@ class Runs:
     @property
     def explanation(self) -> str:
         """Says why a request was denied, or is "" if the rules of a token explain that."""
-        if self.is_ended_token:
-            return "it has ended, and only keeps the instances that it registered"
+        if self.is_instance:
+            return "a credential only keeps its instance, at its address; anything else needs a token"
         if self.is_agent:
             return ""
         if self.entries:

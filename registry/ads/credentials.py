@@ -29,6 +29,9 @@ class CredentialStore:
         self._by_key: dict[str, Credential] = {}
         self.accessor_ids: dict[str, str] = {}  # instance key -> accessor id of the latest stream's token
 
+    def has(self, instance_key: str) -> bool:
+        return instance_key in self._by_key or _file_name(instance_key) in self._files
+
     async def get(self, instance_key: str) -> Credential:
         if self._folder and instance_key not in self._by_key:
             with suppress(ConfigError):  # a missing or damaged file is replaced

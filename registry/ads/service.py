@@ -188,11 +188,12 @@ class Service:
             self._quotas[service] = Quota(f"service {service}", SERVICE_STREAMS_MAX, self._parts.clock)
         return self._quotas[service]
 
-    async def _authenticate(self, token: str) -> Caller:
+    async def _authenticate(self, token: str, *, may_have_ended: bool = True) -> Caller:
         # Try to catch up with the leader. If that fails, the last known rights apply, as on an agent.
         if self._parts.is_server:
             await self._parts.server.admission.catch_up()
-        return await caller_for_token(self._parts, await self._parts.machine.resolve(self._secret(token)))
+        resolved = await self._parts.machine.resolve(self._secret(token), may_have_ended=may_have_ended)
+        return await caller_for_token(self._parts, resolved)
 
     def _secret(self, token: str) -> str:
         return extract_token(token, {}) or self._parts.tokens.get("default")
@@ -202,8 +203,10 @@ class Service:
         parts = self._parts
         subject = f"proxy {proxy_id[:128]!r}"
         node = parts.agent.node.name
+        # A running client cannot be handed another secret. But only a token that works gets a first key.
+        has_key = self._credentials.has(parts.agent.instance_key(proxy_id))
         try:
-            caller = await self._authenticate(token)
+            caller = await self._authenticate(token, may_have_ended=has_key)
             row = parts.log.view()[SERVICES].get((node, proxy_id))
             if row is None or row.kind != CONNECT_PROXY:
                 raise NotFound(
@@ -211,6 +214,8 @@ class Service:
                     "Connect.SidecarService, and set the sidecar's id as node.id"
                 )
             require_identity(caller, row)
+            if not has_key:
+                caller.require_token()
         except (PermissionDenied, TokenUnknown) as error:
             raise PermissionDenied(f"{subject}: {str(error).rstrip('.')}; {DENIAL_REMEDY}") from error
         with suppress(WeftError):  # the stream's next check tries again

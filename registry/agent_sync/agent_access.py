@@ -3,6 +3,8 @@
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
+from weft.identity.credential import secret_digest
+
 from ..acl.caller import Caller, PermissionDenied
 from ..acl.runs import Runs
 from ..catalog.tables.checks import Check
@@ -36,32 +38,44 @@ class AgentAccess(MachineAccess):
     def shared_secret(self) -> str:
         return self._tokens.joined_token
 
-    async def has_ended(self, secret: str, *, may_wait: bool) -> bool:
-        """While no server answers, the agent's own records decide, also for a token that it cannot check.
+    async def resolve(self, secret: str, *, may_have_ended: bool) -> str:
+        """While no server can check a secret, the agent's own records decide.
 
-        Otherwise an outage would expire the checks of those instances, and deregister them.
+        Otherwise an outage would expire the checks of its instances, and deregister them.
         """
-        if may_wait:
-            await self._callers.refresh(secret)
+        token = self.resolve_local_secret(secret)
+        if not token:
+            return token
+        await self._callers.refresh(token)
         try:
-            self._callers.get_cached(secret)
+            self._callers.get_cached(token)
         except PermissionDenied:  # by the down policy
-            return False
-        except (TokenUnknown, NoServers) as error:
-            if isinstance(error, TokenUnknown) and self.is_local_secret(secret):
+            pass
+        except TokenUnknown:
+            if self.is_local_secret(token):
                 self.ask_for_renewal()
-                return False
-            is_cut_off = may_wait and self._callers.is_cut_off()
-            instances = self._registered_by(secret) if is_cut_off or isinstance(error, TokenUnknown) else {}
-            if instances and is_cut_off and self.shared_secret():
-                runs = Runs(self.node, instances=instances, is_assumed=True)
-                caller = Caller(runs.reads, holder=UNVERIFIED, runs=runs)
-                self._callers.assume(self.token_for_instances(secret), caller)
-            return bool(instances)
-        return False
+            elif may_have_ended:
+                return self._stand_in(token)
+        except NoServers:
+            return self._stand_in(token) if self._callers.is_cut_off() else token
+        return token
 
-    def _registered_by(self, secret: str) -> dict[str, str]:
-        return {row.id: row.entry for row in self._services() if self._tokens.has_registered(secret, row.id)}
+    def _stand_in(self, secret: str) -> str:
+        """Returns the machine token for the instances whose token or credential `secret` is, or else that."""
+        digest = secret_digest(secret).hex()
+        rows = [
+            row
+            for row in self._services()
+            if self._tokens.has_registered(secret, row.id)
+            or self._tokens.credential_digest(row.application_id) == digest
+        ]
+        if not (rows and self.shared_secret()):
+            return secret
+        token = self.token_for_instances(secret)
+        if self._callers.is_cut_off():
+            runs = Runs(self.node, instances={row.id: row.entry for row in rows}, is_assumed=True)
+            self._callers.assume(token, Caller(runs.reads, holder=UNVERIFIED, runs=runs))
+        return token
 
     def registrant_query(self, service_id: str) -> dict[str, str]:
         """The parameters that tell the servers whether the instance was registered from this machine."""

@@ -25,6 +25,7 @@ from ..catalog.tables.imported_acl import TOKEN, get_imported
 from ..catalog.tables.members import MEMBERS
 from ..catalog.tables.ui_sessions import SignOut, is_signed_out
 from .client_secrets import seal_client_secret
+from .credentials import credential_caller
 from .errors import TokenUnknown
 from .imported_tokens import find_imported, imported_caller
 from .login_rules import parse_jwt_config, validate_binding_rule
@@ -143,8 +144,10 @@ class Authenticator:
         )
         if resolved is None and not is_placeholder(secret) and (imported := find_imported(state, secret)):
             return imported_caller(state, imported, self._now_ms())
-        if resolved is None and (machine := self._machine_caller(state, secret)):
-            return machine
+        if resolved is None and (
+            own := self._machine_caller(state, secret) or credential_caller(state, secret)
+        ):
+            return own
         if resolved is None or resolved.token.accessor_id in self._secrets.revoked():
             raise TokenUnknown("ACL not found")
         return self._cache_caller(secret, resolved.caller, resolved.token.expires_ms)

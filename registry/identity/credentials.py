@@ -14,12 +14,18 @@ from weft.identity.credential import (
 )
 from weft.kernel.errors import ConfigError
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft.protocol.machines import SIDECAR_SUFFIX
 
 from ..acl.caller import Caller
+from ..acl.runs import Runs
 from ..catalog.command import Stamp
+from ..catalog.conditions import unchanged
+from ..catalog.cross_table.registrations import further_ids
 from ..catalog.state import State
 from ..catalog.tables.acl_tokens import Login
 from ..catalog.tables.credentials import (
+    CREDENTIALS,
+    CREDENTIALS_BY_DIGEST,
     CredentialRecord,
     hand_over_credential,
     mint_credential,
@@ -27,7 +33,7 @@ from ..catalog.tables.credentials import (
     revoke_credential,
 )
 from ..catalog.tables.holders import login_of
-from ..catalog.tables.registrants import owns_access
+from ..catalog.tables.registrants import REGISTRANTS, owns_access
 from ..catalog.tables.services import SERVICES, get_instance, split_instance_key
 from ..catalog.tables.suspended_credentials import get_suspended
 from ..replica.attempts import rely_on, rely_on_rights, run_attempts
@@ -106,6 +112,29 @@ def authenticate(state: State, metadata: str | None) -> CredentialRecord:
     if record is None:
         raise Unauthenticated(REFUSED)
     return record
+
+
+def credential_caller(state: State, secret: str) -> Caller | None:
+    """Returns the rights of a credential's secret in the HTTP API, or None if it is not in force.
+
+    It may read the catalog if the token that registered its instance could.
+    """
+    record = next(iter(state[CREDENTIALS_BY_DIGEST].prefix((secret_digest(secret),))), None)
+    own = get_instance(state, record.instance_key) if record else None
+    if own is None:
+        return None
+    ids = (own.id, own.id + SIDECAR_SUFFIX, *further_ids(state, own))
+    rows = (state[SERVICES].get((own.node, service_id)) for service_id in ids)
+    instances = {row.id: row.entry for row in rows if row and row.entry == own.entry}
+    registrant = state[REGISTRANTS].get((own.node, own.id))
+    runs = Runs(own.node, instances=instances, reads_catalog=bool(registrant and registrant.reads_catalog))
+    return Caller(
+        runs.reads,
+        f"instance:{own.instance_key}",
+        holder=f"the credential of {own.instance_key}",
+        runs=runs,
+        conditions=(unchanged(state, CREDENTIALS, own.instance_key),),
+    )
 
 
 def is_still_valid(state: State, record: CredentialRecord) -> bool:

@@ -54,14 +54,8 @@ class MachineAccess:
         """The secret that the servers know this machine by, or "" if there is none."""
         return ""
 
-    async def has_ended(self, secret: str, *, may_wait: bool) -> bool:
-        """Whether the token no longer works, and has registered an instance here. With `may_wait`, an agent
-        asks the servers."""
-        return False
-
     def is_local_secret(self, token: str) -> bool:
-        """Whether the token is a local secret of any key, or stands for one. Unlike a token, one that the
-        servers refuse keeps no instance."""
+        """Whether the token is a local secret of any key, or stands for one."""
         return token.startswith(LOCAL_PREFIX) or self.stands_for_local_secret(token)
 
     def ask_for_renewal(self) -> None:
@@ -100,9 +94,9 @@ class MachineAccess:
         shared = self.shared_secret()
         return bool(claim and shared and claim.kind == ENTRY and is_signed(token, claim, [shared]))
 
-    async def resolve(self, secret: str, *, may_wait: bool = True) -> str:
-        """Returns the token with which a program of this machine keeps its instances."""
-        secret = self.resolve_local_secret(secret)
-        if secret and await self.has_ended(secret, may_wait=may_wait) and self.shared_secret():
-            return self.token_for_instances(secret)
-        return secret
+    async def resolve(self, secret: str, *, may_have_ended: bool) -> str:
+        """Returns the token with which a program of this machine keeps its instances.
+
+        `may_have_ended`: the request is only a sign of life, which needs no token that still works.
+        """
+        return self.resolve_local_secret(secret)

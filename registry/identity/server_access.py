@@ -35,17 +35,18 @@ class ServerAccess(MachineAccess):
     def _shared_secrets(self, node: str) -> list[str]:
         return self._authenticator.shared_secrets(self._view(), node) if self._authenticator else []
 
-    async def has_ended(self, secret: str, *, may_wait: bool) -> bool:
+    async def resolve(self, secret: str, *, may_have_ended: bool) -> str:
+        token = self.resolve_local_secret(secret)
         state = self._view()
         try:
             if self._authenticator:
-                self._authenticator.caller(state, secret)
+                self._authenticator.caller(state, token)
         except TokenUnknown:
-            if self.is_local_secret(secret):
+            if self.is_local_secret(token):
                 self.ask_for_renewal()
-                return False
-            return state[REGISTRANTS_BY_PROOF].has_prefix((self.node, self.proof(secret)))
-        return False
+            elif may_have_ended and state[REGISTRANTS_BY_PROOF].has_prefix((self.node, self.proof(token))):
+                return self.token_for_instances(token)
+        return token
 
     def is_vouched(self, node: str, proof: str, code: str) -> bool:
         """Whether the agent of `node` has made `code` for this proof."""

@@ -1,6 +1,7 @@
 """Authorises registrations, whether they come through the agent, the catalog or a transaction."""
 
 from collections.abc import Iterable
+from operator import attrgetter
 
 from ..acl.access import Access
 from ..acl.caller import Caller
@@ -15,6 +16,11 @@ from .permission import (
     require_service_write,
 )
 
+_who_and_where = attrgetter(
+    *("name", "kind", "connects_to", "application_id"),
+    *("address", "port", "ports", "socket_path", "tagged_addresses"),
+)
+
 
 def authorize_register(
     caller: Caller, state: State, services: Iterable[Service], checks: Iterable[Check]
@@ -27,6 +33,8 @@ def authorize_register(
         rely_on(SERVICES, service.node, service.id)
         if taken := state[SERVICES].get((service.node, service.id)):
             require_service_change(caller, taken)
+        if caller.is_instance and not (taken and _who_and_where(taken) == _who_and_where(service)):
+            caller.require_token()
         authorised.add((service.node, service.id))
     for check in checks:
         if (check.node, check.service_id) not in authorised:
@@ -34,6 +42,8 @@ def authorize_register(
         rely_on(CHECKS, check.node, check.id)
         if old := state[CHECKS].get((check.node, check.id)):
             require_check_write(caller, old)
+        if check.definition.args and not (old and old.definition == check.definition):
+            caller.require_token()
 
 
 def _authorize_new_check(caller: Caller, state: State, check: Check) -> None:

@@ -7,7 +7,7 @@ from weft.protocol.check_kinds import ALIAS
 
 from ..acl.caller import Caller
 from ..catalog.state import State
-from ..catalog.tables.checks import Check
+from ..catalog.tables.checks import CHECKS, Check
 from ..catalog.tables.services import SERVICES, Service
 from .permission import acl_names
 
@@ -41,8 +41,10 @@ class Registrar:
         is_here = check.definition.alias_node in ("", check.node)
         follows_itself = own and followed and is_here and followed.name in acl_names(own)
         is_alias = ALIAS in check.definition.types
+        old = state[CHECKS].get((check.node, check.id)) if is_alias and self.caller.is_instance else None
+        reader = old.registered_by if old and old.definition == check.definition else self.caller.accessor_id
         return replace(
             check,
             from_elsewhere=not self.is_from_here and check.definition.dialled is not None,
-            registered_by="" if follows_itself or not is_alias else self.caller.accessor_id,
+            registered_by="" if follows_itself or not is_alias else reader,
         )

@@ -5,19 +5,19 @@ restart needs, including the definitions of checks.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence, Set
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 from weft.kernel.limits import SIDECAR_PORTS
 from weft.pb.catalog.v1.command_pb2 import Registrant
-from weft.protocol.supervised import DRAIN_REASON, SUPERVISOR_CHECKS, further_check_id
+from weft.protocol.supervised import DRAIN_REASON, SUPERVISOR_CHECKS
 
 from ..acl.access import Access
 from ..acl.caller import UNRESTRICTED, Caller
 from ..catalog.batches import split_into_batches
-from ..catalog.cross_table.registrations import deregister_check, deregister_services, register
+from ..catalog.cross_table.registrations import deregister_check, deregister_services, further_ids, register
 from ..catalog.rows import same_content
 from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import State
@@ -30,7 +30,7 @@ from ..catalog.tables.checks import (
     update_check,
 )
 from ..catalog.tables.nodes import Node
-from ..catalog.tables.services import SERVICES, SERVICES_BY_NAME, Service, instance_key
+from ..catalog.tables.services import SERVICES, Service, instance_key
 from ..replica.attempts import rely_on
 from ..replica.writer import Writer
 from .address_change import readdress_check, readdress_service
@@ -251,7 +251,7 @@ class LocalServices:
         rely_on(SERVICES, row.node, row.id)
         if not (caller.runs and caller.runs.wanted == row.entry):  # it may clean up after a revocation too
             require_service_change(caller, row)
-        ids = [service_id, *_further_ids(self._view(), row)]
+        ids = [service_id, *further_ids(self._view(), row)]
         sidecar = self._view()[SERVICES].get((self.node.name, sidecar_id(service_id)))
         if sidecar and sidecar.proxy and sidecar.proxy.destination_service_id == service_id:
             ids.append(sidecar.id)
@@ -356,13 +356,6 @@ class LocalServices:
 
     def _view(self) -> State:
         return self._writer.view()
-
-
-def _further_ids(view: State, instance: Service) -> Iterator[str]:
-    for row in view[SERVICES_BY_NAME].prefix((instance.name, instance.node)):
-        alias = view[CHECKS].get((row.node, further_check_id(row.id)))
-        if alias and (alias.service_id, alias.definition.alias_service) == (row.id, instance.id):
-            yield row.id
 
 
 def to_check_row(spec: CheckSpec, node: str) -> Check:

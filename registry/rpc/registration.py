@@ -54,7 +54,11 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
         Catches up with the leader first. Raises TokenUnknown, NotReady.
         """
         await self._log.read_index()
-        token = await self._machine.resolve(_token(context)) if _is_local_caller(context) else _token(context)
+        token = (
+            self._machine.resolve_local_secret(_token(context))
+            if _is_local_caller(context)
+            else _token(context)
+        )
         caller = resolve_caller(self._authenticator, self._log.view(), token)
         if trail := AUDIT_TRAIL.get():
             trail.record_caller(caller)
@@ -75,6 +79,7 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
 
     async def Register(self, request: pb.RegisterRequest, context: Context) -> pb.RegisterResponse:
         async def register(caller: Caller) -> Credential:
+            caller.require_token()
             is_here = _is_local_caller(context)
             registrant = self._machine.own_registrant(caller, _token(context), is_local=is_here)
             key = await self._agent.register(

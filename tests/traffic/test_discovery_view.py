@@ -19,7 +19,7 @@ from tests.traffic.discovery_clients import CLIENTS, HEALTH
 from tests.traffic.traffic_mesh import App
 from weft.kernel.aio import Tasks
 from weft.protocol.features import ROWS, SIDECAR_FEATURES
-from weft_cli.discovery.relay import Relay
+from weft_cli.discovery.relay import Relay, Sender
 from weft_cli.discovery.state import State
 from weft_cli.discovery.view import View
 from weft_cli.supervisor.row_addresses import RowAddresses
@@ -41,6 +41,7 @@ class Company:
     """Plays the supervisor of `web`. An instance answers with its id, in capitals at `grpc`."""
 
     token = ""
+    sender = Sender.with_token("")
     is_owner = True
 
     def __init__(self, mesh, tasks):

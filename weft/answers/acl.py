@@ -97,7 +97,7 @@ class Runs(TypedDict):
     Node: str
     Entry: Annotated[str, "The service or gateway that the secret was made for."]
     Services: Annotated[list[str], "That entry, if the machine's list has it."]
-    Instances: Annotated[dict[str, str], "For agents. The entry of each instance that an ended token keeps."]
+    Instances: Annotated[dict[str, str], "For agents. The entry of each instance that a credential keeps."]
     ReadsCatalog: bool
     Generations: NotRequired[
         Annotated[dict[str, int], "The generation of each listed entry's local secret, unless it is 0."]

@@ -9,6 +9,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode, urlsplit
@@ -94,6 +95,14 @@ def errors_in_file(file: str) -> Iterator[None]:
         raise ApiError(refusal.status, text, refusal.coded) from None
 
 
+class Spare:
+    """An instance's credential, which its supervisor sends once the registry no longer knows the token."""
+
+    def __init__(self) -> None:
+        self.secret = ""
+        self.is_in_use = False
+
+
 class ApiClient:
     """The HTTP client of one registry. Sends `token` with each call, and trusts the CA in `ca_file`."""
 
@@ -124,6 +133,7 @@ class ApiClient:
         self.uses_login = bool(self._token and not token)  # the token is that of `weft login`
         self.token_file: Path | None = None  # from which a command's options have read the token
         self.local_secret: LocalSecret | None = None  # goes before the token, if it is found
+        self.spare = Spare()  # copies of this client share it
         self._awaits_start = is_local(self.registry)
         self._is_filtered = False  # ACLs have removed rows from a response
         self.is_default_deny = False  # the default ACL policy is deny
@@ -134,6 +144,10 @@ class ApiClient:
     @property
     def token(self) -> str:
         return (self.local_secret and self.local_secret.secret) or self._token
+
+    @property
+    def secret_in_use(self) -> str:
+        return self.spare.secret if self.spare.is_in_use else self.token
 
     @property
     def missing_token_hint(self) -> str:
@@ -176,12 +190,15 @@ class ApiClient:
         """Returns the variables that give a child command the same registry and token."""
         variables = {ADDRESS_VARIABLES[0]: self.registry, ROOT_VARIABLES[0]: self._ca_file}
         return {CLUSTER_VARIABLE: ""} | {
-            name: value for name, value in (variables | {TOKEN_VARIABLES[0]: self.token}).items() if value
+            name: value
+            for name, value in (variables | {TOKEN_VARIABLES[0]: self.secret_in_use}).items()
+            if value
         }
 
     def fresh_copy(self, timeout_s: float) -> ApiClient:
         api = ApiClient(self._address, self._token, self._ca_file, timeout_s=timeout_s, cluster=self.cluster)
         api.local_secret = self.local_secret
+        api.spare = self.spare
         api._awaits_start = self._awaits_start
         return api
 
@@ -222,12 +239,31 @@ class ApiClient:
         A PUT waits for a local registry that is starting. Raises ApiError, Unavailable.
         """
         data = raw if body is None else orjson.dumps(body)
-        with self._request(method, _request_target(path, query), data) as response:
-            text = self._check_response(response).read(RESPONSE_BYTES_MAX)
+        text = self._send_with_either(partial(self._send, method, _request_target(path, query), data))
         try:
             return orjson.loads(text) if text else None
         except orjson.JSONDecodeError:
             raise Unavailable(f"the server at {self._address} is not a registry; check --http-addr") from None
+
+    def _send_with_either(self, send: Callable[[str], bytes]) -> bytes:
+        """Tries the secret that worked last, and then the other. If both fail, the token's error counts."""
+        spare = self.spare
+        if spare.is_in_use and (text := _unless_refused(send, spare.secret)) is not None:
+            return text
+        try:
+            text = send("")
+        except ApiError as error:
+            may_try = spare.secret and not spare.is_in_use and error.has_code(Code.TOKEN_UNKNOWN)
+            if not may_try or (text := _unless_refused(send, spare.secret)) is None:
+                raise
+            spare.is_in_use = True
+        else:
+            spare.is_in_use = False
+        return text
+
+    def _send(self, method: str, target: str, body: bytes | None, secret: str) -> bytes:
+        with self._request(method, target, body, secret=secret) as response:
+            return self._check_response(response).read(RESPONSE_BYTES_MAX)
 
     def write(
         self, method: str, path: str, query: Mapping[str, Any] | None = None, body: object = None
@@ -264,8 +300,14 @@ class ApiClient:
 
     @contextmanager
     def _request(
-        self, method: str, target: str, body: bytes | IO[bytes] | None, timeout_s: float = 0.0
+        self,
+        method: str,
+        target: str,
+        body: bytes | IO[bytes] | None,
+        timeout_s: float = 0.0,
+        secret: str = "",
     ) -> Iterator[http.client.HTTPResponse]:
+        """Sends `secret` in place of the token, if it is given."""
         connection = self._new_connection(timeout_s or self._timeout_s)
         is_sent = False
         try:
@@ -274,7 +316,8 @@ class ApiClient:
             if self.local_secret:
                 connection.close()  # it would be idle meanwhile
                 self.local_secret.look(self)
-            headers = {"User-Agent": USER_AGENT} | ({"X-Consul-Token": self.token} if self.token else {})
+            secret = secret or self.token
+            headers = {"User-Agent": USER_AGENT} | ({"X-Consul-Token": secret} if secret else {})
             connection.request(method, target, body=body, headers=headers)
             is_sent = True
             if isinstance(connection.sock, ssl.SSLSocket):
@@ -359,6 +402,15 @@ class ApiClient:
         context = trust.client_context()
         load_ca_file(context, Path(self._ca_file), "--ca-file")
         return context
+
+
+def _unless_refused(send: Callable[[str], bytes], secret: str) -> bytes | None:
+    try:
+        return send(secret)
+    except ApiError as error:
+        if error.status != 403:
+            raise
+        return None
 
 
 class _UnixConnection(http.client.HTTPConnection):

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 def instance_and_sidecar_ids(api: ApiClient, service_id: str) -> list[str]:
     """Returns the instance's id, followed by the ids of its proxies. Raises ApiError."""
-    services: dict[str, Service] = api.get("/v1/agent/services", kept="")
+    services: dict[str, Service] = api.get("/v1/agent/services")
     if service_id not in services:
         ids = ", ".join(sorted(key for key, row in services.items() if not row.get("Kind"))[:10])
         message = f'no instance "{service_id}" on this node that the token may read; found: {ids or "none"}'

@@ -253,7 +253,7 @@ def _supervisor_warning(api: ApiClient, service_id: str) -> str:
 @takes_format
 def list_all(api: ApiClient, form: str) -> None:
     """List the instances registered on this node."""
-    services: dict[str, Service] = api.get("/v1/agent/services", kept="")
+    services: dict[str, Service] = api.get("/v1/agent/services")
     rows = [
         (row["ID"], row["Service"], row.get("Kind", ""), row["Port"], ",".join(row["Tags"]))
         for row in services.values()

@@ -68,11 +68,10 @@ class _Reading:
 
     instances: Answer
 
-    def __init__(self, request: web.BaseRequest, relay: Relay, token: str) -> None:
+    def __init__(self, request: web.BaseRequest, relay: Relay, own: Sender) -> None:
         self._relay = relay
         self.query = [pair for pair in request.query.items() if pair[0] not in _BLOCKING]
         self.application = Sender.of(request)
-        own = Sender.with_token(token)
         caching = {key: request.headers[key] for key in ("Cache-Control",) if key in request.headers}
         self.supervisor = own._replace(headers={**own.headers, **caching})
         self.reads: list[_Read] = []
@@ -155,7 +154,7 @@ class Lookups:
         return reading, min(before, max(reading.indexes))  # if older, the next blocking query returns at once
 
     async def _read(self, request: web.BaseRequest, route: str) -> _Reading:
-        reading = _Reading(request, self._relay, self._supervised.token)
+        reading = _Reading(request, self._relay, self._supervised.sender)
         name = request.path.removeprefix(route)
         reading.instances = await self._read_instances(reading, request.path)
         peer = next((value for key, value in reading.query if key == "peer" and value != "default"), "")

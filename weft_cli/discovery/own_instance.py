@@ -220,9 +220,7 @@ class OwnInstance:
         ended = self._supervised.registered.check_ids - after.check_ids
         await self._supervised.adopt(after)
         for check_id in sorted(ended):
-            await self._relay.ask(
-                Sender.with_token(self._supervised.token), "PUT", DEREGISTER_CHECK + check_id
-            )
+            await self._relay.ask(self._supervised.sender, "PUT", DEREGISTER_CHECK + check_id)
 
     async def _write(self, request: web.BaseRequest, path: str, body: object) -> Answer:
         return await self._relay.ask(Sender.of(request), "PUT", path, body=body)

@@ -11,12 +11,14 @@ from aiohttp import web
 from multidict import CIMultiDict
 from yarl import URL
 
+from weft.kernel.codes import Code, from_headers
 from weft.kernel.outgoing.sessions import open_session
 
 from ..client.api import RESPONSE_BYTES_MAX, UNIX, USER_AGENT
 
 CONNECT_S = 5.0
 INDEX = "X-Consul-Index"
+TOKEN = "X-Consul-Token"
 _HOP_BY_HOP = frozenset(
     ("connection", "keep-alive", "proxy-authorization", "te", "trailer", "transfer-encoding", "upgrade")
 )
@@ -47,6 +49,7 @@ class Sender(NamedTuple):
 
     headers: Mapping[str, str]
     query: tuple[tuple[str, str], ...] = ()
+    spare: str = ""  # replaces a token that the registry no longer knows
 
     @classmethod
     def of(cls, request: web.BaseRequest) -> Sender:
@@ -54,8 +57,8 @@ class Sender(NamedTuple):
         return cls(_without(request.headers, _OF_THE_VIEW | _OF_THE_BODY), query)
 
     @classmethod
-    def with_token(cls, token: str) -> Sender:
-        return cls({"User-Agent": USER_AGENT} | ({"X-Consul-Token": token} if token else {}))
+    def with_token(cls, token: str, spare: str = "") -> Sender:
+        return cls({"User-Agent": USER_AGENT} | ({TOKEN: token} if token else {}), spare=spare)
 
 
 class Relay:
@@ -90,7 +93,13 @@ class Relay:
         pairs = [*(pair for pair in query if pair[0] != "token"), *sender.query]
         data = body if body is None or isinstance(body, bytes) else orjson.dumps(body)
         url = self._base.with_path(path).with_query(pairs)
-        async with self._open(method, url, sender.headers, data or None) as response:
+        answer = await self._fetch(method, url, sender.headers, data or None)
+        if answer.status == 403 and sender.spare and from_headers(answer.headers).code is Code.TOKEN_UNKNOWN:
+            return await self._fetch(method, url, {**sender.headers, TOKEN: sender.spare}, data or None)
+        return answer
+
+    async def _fetch(self, method: str, url: URL, headers: Mapping[str, str], data: bytes | None) -> Answer:
+        async with self._open(method, url, headers, data) as response:
             whole = bytearray()
             async for block in response.content.iter_any():
                 whole += block

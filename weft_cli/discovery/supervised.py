@@ -5,6 +5,7 @@ from typing import Any, Protocol
 
 from .answers import Found
 from .registration import Own
+from .relay import Sender
 from .state import Registered
 
 
@@ -21,6 +22,10 @@ class Supervised(Protocol):
     @property
     def token(self) -> str:
         """The supervisor's. The application never sees it, and borrows it only if it is a local secret."""
+
+    @property
+    def sender(self) -> Sender:
+        """For the supervisor's own requests."""
 
     @property
     def trusted_users(self) -> tuple[int, ...]:

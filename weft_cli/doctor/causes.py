@@ -21,6 +21,8 @@ from ..client.api import ApiClient, ApiError
 from ..client.dev_mesh import is_dev_mesh
 from ..client.permissions import ACLS_OFF, is_management_token
 from ..client.services_token import is_services_token
+from ..supervisor.core import IN_SERVICE
+from ..units.state import UnitState
 from . import checks, cluster, instances, queries, troubles, units
 from .cluster import Reachability, Server
 from .deadline import lookup_hangs
@@ -43,14 +45,6 @@ def run_checks(
     examination = _Diagnosis(machine, api, flags, shares_token)
     examination.run(is_given=is_given)
     return examination.findings
-
-
-def _keeps_instances(api: ApiClient) -> bool:
-    """Whether the client's token, which has ended, still serves instances that it has registered here."""
-    with suppress(WeftError):
-        api.get("/v1/agent/checks")  # one of the few routes that know such a token
-        return True
-    return False
 
 
 class _Diagnosis:
@@ -367,11 +361,11 @@ class _Diagnosis:
     def _check_unit_tokens(self) -> Iterator[Finding]:
         if self._is_own:
             for unit, secret in self._machine.tokens.items():
-                if fault := self._judge_token(secret):
+                if fault := self._judge_token(secret, self._machine.units.get(unit)):
                     path = str(token_file(unit))
                     yield units.token_finding(self._machine, unit, path, fault, self._remedies)
 
-    def _judge_token(self, secret: str) -> units.TokenFault | None:
+    def _judge_token(self, secret: str, unit: UnitState | None) -> units.TokenFault | None:
         """Returns what is wrong with the token that a unit stores. None also if no server can tell."""
         if secret in ("", "anonymous"):
             return None if secret else units.TokenFault.MISSING
@@ -383,7 +377,8 @@ class _Diagnosis:
                 return None
             if secret.startswith(LOCAL_PREFIX):
                 return units.TokenFault.FOREIGN
-            return units.TokenFault.OUTLIVED if _keeps_instances(api) else units.TokenFault.ENDED
+            goes_on = unit is not None and unit.is_running and unit.status == IN_SERVICE
+            return units.TokenFault.OUTLIVED if goes_on else units.TokenFault.ENDED
         if runs := token.get("Runs"):
             return None if runs["Services"] else units.TokenFault.UNLISTED
         if is_services_token(token, token.get("ExpandedPolicies") or ()):

@@ -104,7 +104,7 @@ def _normalize_block(block: object) -> dict[str, Any]:
 
 def _find_sidecar_id(api: ApiClient, service: str) -> str:
     """Returns the id of the sidecar of `service`: an instance id, or a service with one instance here."""
-    services: dict[str, Service] = api.get("/v1/agent/services", kept="")
+    services: dict[str, Service] = api.get("/v1/agent/services")
     rows = [row for row in services.values() if row.get("Kind") == "connect-proxy"]
     # Match the service name too, because another service's proxy may name the same instance id.
     if service in services:

@@ -68,7 +68,11 @@ class CredentialFile:
         """
         self._current = Credential.from_json(text.encode())
         self.is_old = is_old
-        self.instance_key = self._current.instance_key
+        self._use(self._current)
+
+    def _use(self, credential: Credential) -> None:
+        self.instance_key = credential.instance_key
+        self._registration.hold(credential)
 
     @property
     def text(self) -> str:
@@ -77,8 +81,9 @@ class CredentialFile:
 
     @property
     def must_hand_over(self) -> bool:
-        """Whether the credential may still belong to an earlier token than the one in use."""
-        return self._registration.credential_token != self._registration.api.token
+        """Whether the credential may still belong to an earlier token than the one that works."""
+        api = self._registration.api
+        return self._registration.credential_token != api.token and not api.spare.is_in_use
 
     async def hand_over(self, sidecar_port: int) -> None:
         """Raises ApiError, Unavailable."""
@@ -86,8 +91,8 @@ class CredentialFile:
         await asyncio.to_thread(self._registration.hand_over, sidecar_port, self._current)
 
     async def replace(self) -> None:
-        """Gets a credential for the next sidecar. In an outage it keeps the old one, unless the last answer
-        was a refusal. Raises ApiError."""
+        """Gets a credential for the next sidecar. It keeps the old one if the token has ended, and in an
+        outage unless the last answer was a refusal. Raises ApiError."""
         while (failure := await self._try_register()) and not await self._is_usable():
             if str(failure) != self._problem:
                 log.warning("instance registration failed; retrying", error=str(failure))
@@ -152,17 +157,39 @@ class CredentialFile:
                 raise
             if saved and await asyncio.to_thread(registration.trust_domain) not in ("", saved.trust_domain):
                 return Unavailable("the registry belongs to another cluster, or is not restored yet")
-            self._is_refused = True
-            if registration.api.local_secret:  # the refusal or its hint says what to do
-                raise
-            remedy = f"give a token that may register {registration.instance.service}"
-            raise ApiError(error.status, f"{error.text.rstrip('.')}; {remedy}") from None
+            if saved and error.has_code(Code.TOKEN_UNKNOWN):
+                return await self._try_resume(saved, error)
+            raise self._on_refusal(error) from None
         await self._keep(credential)
-        self.instance_key = credential.instance_key
+        self._on_registered(credential)
+        return None
+
+    async def _try_resume(self, saved: Credential, refusal: ApiError) -> WeftError | None:
+        """Registers the instance by its credential. If that is dead too, raises the token's `refusal`."""
+        self._registration.hold(saved)
+        try:
+            await asyncio.to_thread(self._registration.resume, 0)
+        except Unavailable as error:
+            return error
+        except ApiError as error:
+            if error.status >= 500:
+                return error
+            raise self._on_refusal(refusal) from None
+        self._on_registered(saved)
+        return None
+
+    def _on_refusal(self, error: ApiError) -> ApiError:
+        self._is_refused = True
+        if self._registration.api.local_secret:  # the refusal or its hint says what to do
+            return error
+        remedy = f"give a token that may register {self._registration.instance.service}"
+        return ApiError(error.status, f"{error.text.rstrip('.')}; {remedy}")
+
+    def _on_registered(self, credential: Credential) -> None:
+        self._use(credential)
         self.is_old = False
         self._is_refused = False
         self._problem = ""
-        return None
 
     async def _is_usable(self) -> bool:
         """Whether the saved credential may be in force, and names this node, which a clone's does not."""
@@ -170,7 +197,7 @@ class CredentialFile:
         node = await self._node()
         if saved is None or self._is_refused or node not in ("", saved.instance_key.split("/")[1]):
             return False
-        self.instance_key = saved.instance_key
+        self._use(saved)
         return True
 
     async def _node(self) -> str | None:

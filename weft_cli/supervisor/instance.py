@@ -21,7 +21,7 @@ from weft.protocol.ports import split_port
 from weft.protocol.supervised import APPLICATION_CHECK, DRAIN_REASON, PUBLIC_PORTS_KEY, SUPERVISED_KEY
 from weft.protocol.transparent import TRANSPARENT
 
-from ..client.api import ApiClient, ApiError, is_local
+from ..client.api import ApiClient, ApiError, Spare, is_local
 from ..client.instances import remove_instance
 from .core import TTL_S
 from .local_lock import lock
@@ -173,6 +173,7 @@ class Registration:
     def __init__(self, api: ApiClient, instance: Instance) -> None:
         # Turn off the client's blocking wait for a starting registry, which a signal could not interrupt.
         self.api = api.without_waiting()
+        self.api.spare = Spare()
         self.instance = instance
         self.is_local = is_local(api.registry)
         self.credential_token: str | None = None  # whose deletion revokes the credential, if that is known
@@ -215,14 +216,22 @@ class Registration:
             api.call("PUT", "/v1/agent/service/register", {}, instance.definition())
             _write_further_rows(api, instance, self.instance.further_rows)
             self.instance = instance
-            self.api = api
+            self._use(api)
 
     def _client_with(self, token: str | None) -> ApiClient:
         return self.api if token is None else self.api.with_token(token).without_waiting()
 
+    def _use(self, api: ApiClient) -> None:
+        api.spare.secret = self.api.spare.secret
+        self.api = api
+
+    def hold(self, credential: Credential) -> None:
+        """Lets the credential keep the instance once the token has ended."""
+        self.api.spare.secret = credential.secret
+
     def adopt(self, instance: Instance, token: str) -> None:
         """Takes over the old supervisor's registration in a hot restart. Any maintenance mode stays on."""
-        self.api = self._client_with(token)
+        self._use(self._client_with(token))
         self.instance = instance
         self._is_new = False
 
@@ -244,7 +253,7 @@ class Registration:
         with self._writing:
             api = self._client_with(token)
             self._register_running(api.fresh_copy(SHORT_TIMEOUT_S), sidecar_port, {})
-            self.api = api
+            self._use(api)
             self._restore_further_rows(api.fresh_copy(SHORT_TIMEOUT_S))
         self._end_earlier_drain()
 

@@ -34,7 +34,7 @@ from ..client.instances import remove_instance
 from ..discovery import own_rows, warm_up
 from ..discovery.answers import Found
 from ..discovery.registration import Own, lasting_checks
-from ..discovery.relay import Relay
+from ..discovery.relay import Relay, Sender
 from ..discovery.state import SERVICES_MAX, Registered, State, restore
 from ..discovery.supervised import Replaced
 from ..discovery.view import View
@@ -190,6 +190,11 @@ class MeshDiscovery:
     @property
     def token(self) -> str:
         return self._registration.api.token
+
+    @property
+    def sender(self) -> Sender:
+        api = self._registration.api
+        return Sender.with_token(api.secret_in_use, api.spare.secret)
 
     @property
     def registered(self) -> Registered:

@@ -28,7 +28,6 @@ from ..http.route import diagnostic, maintenance
 from .common_parameters import ENABLE, ID, MAY_BE_UNSAVED, REASON
 
 ROUTES = Routes("agent")
-_KEPT = parameters.flag("kept", "Also answer a token that has ended, but still keeps an instance here.")
 _REPLACE = parameters.boolean("replace-existing-checks", "Remove the instance's checks that the body lacks.")
 _WRITES = (ID, Rights("`service:write` on the service"), *MAY_BE_UNSAVED, NOT_FOUND)
 
@@ -51,6 +50,8 @@ async def register_service(call: Call, body: Annotated[bytes, ReadLater(ServiceD
     """Register a service instance."""
     replace = _REPLACE.of(call.query)
     held = HOLDS.of(call.query)
+    if held or CREDENTIAL.of(call.query):
+        call.caller.require_token()
     # Drop the saved tokens of instances that are gone, for example after a critical check removed them.
     await call.parts.tokens.prune()
     key = await call.parts.agent.register(
@@ -62,10 +63,10 @@ async def register_service(call: Call, body: Annotated[bytes, ReadLater(ServiceD
         registrant=call.parts.machine.own_registrant(call.caller, secret_of(call), is_local=call.is_local),
     )
     _, _, service_id = split_instance_key(key)
-    runs = call.caller.runs
-    if not (runs and runs.is_ended_token):  # its own secret is saved already
+    if not call.caller.is_instance:  # or else it stays with the token that registered it
         secret = extract_token(call.query.text("token"), call.headers)
-        await call.parts.tokens.save_service_token(service_id, secret, is_local=call.is_local or bool(runs))
+        is_local = call.is_local or bool(call.caller.runs)
+        await call.parts.tokens.save_service_token(service_id, secret, is_local=is_local)
     call.parts.runner.sync()
     rows = (
         call.parts.log.view()[SERVICES].get((call.parts.agent.node.name, instance_id))
@@ -105,7 +106,6 @@ async def set_service_maintenance(call: Call) -> Reply:
     PER_ROW,
     Annotated[dict[str, Service], "By id."],
     Sees("those with `service:read`"),
-    _KEPT,
     diagnostic,
     filters=filters.SERVICE,
 )

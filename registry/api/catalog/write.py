@@ -120,6 +120,8 @@ async def register(call: Call, body: CatalogRegistration) -> Reply:
     held = HOLDS.of(call.query)
     if held and not services:
         raise BadRequest("Missing service: ?holds requires a service instance")
+    if held or wants_credential:
+        call.caller.require_token()
     state = call.parts.log.view()
     _refuse_removed_agent(call, state, row.name)
     row = _node_to_register(row, state, skip=body["SkipNodeUpdate"])

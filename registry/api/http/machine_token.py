@@ -9,16 +9,11 @@ from ..ui.gate import copy_headers
 from . import origin
 
 _OWN_PATHS = ("/v1/agent/service/", "/v1/agent/check/", "/v1/agent/checks", "/v1/agent/health/service/")
-_SERVICES = "/v1/agent/services"  # only with `?kept`, so that a client learns there that its token has ended
-_LOOKUPS = (
-    *("/v1/health/service/", "/v1/health/connect/", "/v1/catalog/service/", "/v1/discovery-chain/"),
-    "/v1/health/checks/",  # a drain's progress
-    "/v1/config/proxy-defaults/",  # Envoy's bootstrap
-)
+_REPORTS = tuple(f"/v1/agent/check/{verb}/" for verb in ("pass", "warn", "fail", "update"))
 
 
 async def with_machine_token(machine: MachineAccess, request: web.BaseRequest) -> web.BaseRequest:
-    """An ended token counts only on the routes that keep an instance, and is unknown on all others.
+    """An ended token counts only for a report of health, and is unknown on all other routes.
 
     A local secret also works at the plain HTTP listener, which serves this machine's containers.
     """
@@ -30,17 +25,12 @@ async def with_machine_token(machine: MachineAccess, request: web.BaseRequest) -
     if not secret:
         return request
     token = machine.resolve_local_secret(secret)
-    path = url.path
-    if path.startswith(_LOOKUPS):  # the most frequent reads, so a valid token passes at the first question
-        is_own = False
-        keeps_instances = await machine.has_ended(token, may_wait=False)
-    else:
-        is_own = keeps_instances = path.startswith(_OWN_PATHS) or (path == _SERVICES and "kept" in url.query)
+    keeps_instances = url.path.startswith(_OWN_PATHS)
     if token == secret and not keeps_instances:
         return request
     is_local = origin.is_local_request(request.remote or "", request.headers)
     if is_local and keeps_instances:
-        token = await machine.resolve(token, may_wait=is_own)
+        token = await machine.resolve(token, may_have_ended=url.path.startswith(_REPORTS))
     if token == secret or (request.secure and not is_local):
         return request
     headers = copy_headers(request)

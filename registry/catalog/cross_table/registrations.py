@@ -1,9 +1,10 @@
 """The commands that register and deregister nodes, services and checks."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft.protocol.supervised import further_check_id
 
 from ...errors import InvalidCommand, NotFound
 from .. import limits
@@ -11,6 +12,7 @@ from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft
 from ..rows import expect_modify_index, with_values
 from ..rules import refuse_unless
+from ..state import State
 from ..tables.checks import (
     CHECKS,
     CHECKS_BY_SERVICE,
@@ -23,8 +25,23 @@ from ..tables.checks import (
 )
 from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node, validate_node
 from ..tables.registrants import record_registrant
-from ..tables.services import SERVICES, Service, service_from_pb, service_to_pb, validate_service_on
+from ..tables.services import (
+    SERVICES,
+    SERVICES_BY_NAME,
+    Service,
+    service_from_pb,
+    service_to_pb,
+    validate_service_on,
+)
 from ..tables.suspended_credentials import SUSPENDED, end_suspension, suspend_credentials
+
+
+def further_ids(state: State, instance: Service) -> Iterator[str]:
+    """The further registrations of a supervised application, which follow its instance."""
+    for row in state[SERVICES_BY_NAME].prefix((instance.name, instance.node)):
+        alias = state[CHECKS].get((row.node, further_check_id(row.id)))
+        if alias and (alias.service_id, alias.definition.alias_service) == (row.id, instance.id):
+            yield row.id
 
 
 def register(

@@ -39,6 +39,7 @@ CREDENTIALS: Table[CredentialRecord] = Table(
     watches=lambda row: (watch_credential(row.instance_key),),
 )
 CREDENTIALS_BY_ACCESSOR = CREDENTIALS.index("accessor_id", "instance_key", where="accessor_id")
+CREDENTIALS_BY_DIGEST = CREDENTIALS.index("digest", "instance_key")
 watch_credential: Watch = Watch("credential", CREDENTIALS)
 
 

@@ -1,8 +1,8 @@
 """Records which token has registered each instance, so that the instance can outlive it, or end with it.
 
-An instance that was registered on its own machine *owns its access*: while its row exists, that machine may
-keep it registered and get its credential, whatever has become of the token. Only a revocation, or the
-instance's final deregistration, deletes the row.
+An instance that was registered on its own machine *owns its access*: while its row exists, that machine's
+agent may keep it registered, whatever has become of the token. Only a revocation, or the instance's final
+deregistration, deletes the row.
 """
 
 from dataclasses import dataclass, replace

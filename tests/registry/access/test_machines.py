@@ -348,33 +348,108 @@ async def test_join_token_gives_its_list_to_a_new_machine_and_not_to_one_that_re
     assert (await site.server.call("PUT", "/v1/operator/machine/vm1", {"Add": ["web"]}))[0] == 404
 
 
-async def test_ended_token_keeps_its_instance_and_nothing_else(site):
+async def test_ended_token_reports_the_health_of_its_instance_and_nothing_else(site):
     token = await site.person()
     secret = token["SecretID"]
     credential = await site.deploy(secret)
     await site.end(token)
     assert site.accepts(credential) and await site.reports(secret) and await site.reports(secret, "warn")
-    assert await site.machine.told("GET", "/v1/health/service/web", token=secret)
-    assert "web" in await site.machine.told("GET", "/v1/agent/services?kept", token=secret)
-    assert site.accepts(await site.deploy(secret))
 
     for request in (
-        ("PUT", REGISTER, WEB | {"ID": "web-2"}),
-        ("PUT", REGISTER, {"ID": "web", "Name": "orders"}),
+        ("PUT", REGISTER, WEB),
+        ("PUT", f"{REGISTER}?credential", WEB),
+        ("PUT", "/v1/agent/check/register", {"Name": "more", "ServiceID": "web", "TTL": "1h"}),
+        ("PUT", "/v1/agent/service/maintenance/web?enable=true"),
+        ("PUT", "/v1/agent/service/deregister/web"),
+        ("GET", "/v1/agent/service/web-sidecar-proxy?xds"),
         ("GET", "/v1/agent/connect/ca/leaf/web"),
         ("GET", "/v1/acl/token/self"),
-        ("GET", "/v1/catalog/services"),
+        ("GET", "/v1/health/service/web"),
         ("GET", "/v1/agent/services"),
     ):
-        assert (await site.machine.call(*request, token=secret))[0] == 403, request
-    remote = await site.machine.client.call("PUT", REGISTER, WEB, X_Consul_Token=secret, **ELSEWHERE)
-    assert remote[0] == 403
+        assert await site.machine.call(*request, token=secret) == (403, "ACL not found"), request
+    report = ("PUT", "/v1/agent/check/pass/service:web")
+    assert (await site.machine.client.call(*report, X_Consul_Token=secret, **ELSEWHERE))[0] == 403
+
+
+async def test_credential_keeps_its_instance_after_the_tokens_end(site):
+    token = await site.person()
+    credential = await site.deploy(token["SecretID"])
+    secret = credential.secret
+    await site.end(token)
+    assert await site.reports(secret) and await site.reports(secret, "warn")
+    assert await site.machine.told("GET", "/v1/health/service/consul", token=secret)
+
+    upstreams = {"Proxy": {"Upstreams": [{"DestinationName": "db", "LocalBindPort": 5432}]}}
+    await site.machine.told("PUT", REGISTER, WEB | {"Connect": {"SidecarService": upstreams}}, secret)
+    await site.machine.told(
+        "PUT", "/v1/agent/service/maintenance/web-sidecar-proxy?enable=true", token=secret
+    )
+    await site.sync()
+    assert site.state[SERVICES].get((site.node, "web-sidecar-proxy")).proxy.upstreams
+    assert site.accepts(credential)
 
     await site.machine.told("PUT", "/v1/agent/service/deregister/web", token=secret)
     await site.sync()
     await site.forget_tokens()
     assert (await site.machine.call("PUT", REGISTER, WEB, secret))[0] == 403
     assert not len(site.state[REGISTRANTS])
+
+
+async def test_credential_does_nothing_else(site):
+    token = await site.person()
+    await site.machine.told("PUT", REGISTER, WEB | {"ID": "web-2"}, token["SecretID"])
+    credential = await site.deploy(token["SecretID"])
+    await site.server.told("PUT", "/v1/catalog/register", {"Node": "other", "Address": "192.0.2.9"})
+    digest = secret_digest(credential.secret).hex()
+    own_row = {"Node": site.node, "SkipNodeUpdate": True, "Service": {"Service": "web", "Port": 80}}
+    script = {"Name": "script", "ServiceID": "web", "Args": ["true"], "Interval": "1s"}
+    for request in (
+        ("PUT", f"{REGISTER}?credential", WEB),
+        ("PUT", f"{REGISTER}?holds={digest}", WEB),
+        ("PUT", "/v1/catalog/register?credential", own_row),
+        ("PUT", "/v1/catalog/register", own_row | {"Node": "other"}),
+        ("PUT", REGISTER, WEB | {"ID": "web-2"}),
+        ("PUT", REGISTER, WEB | {"ID": "web-3"}),
+        ("PUT", REGISTER, {"ID": "web", "Name": "orders"}),
+        ("PUT", REGISTER, WEB | {"Address": "192.0.2.9"}),
+        ("PUT", REGISTER, WEB | {"Port": 81}),
+        ("PUT", REGISTER, WEB | {"TaggedAddresses": {"wan": {"Address": "192.0.2.9", "Port": 80}}}),
+        ("PUT", REGISTER, WEB | {"Connect": {"SidecarService": {"Port": 1}}}),
+        ("PUT", "/v1/agent/check/register", script),
+        ("PUT", "/v1/agent/check/pass/service:web-2"),
+        ("PUT", "/v1/agent/service/deregister/web-2"),
+        ("GET", "/v1/agent/connect/ca/leaf/web"),
+        ("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "web"}),
+        ("PUT", "/v1/kv/key"),
+        ("POST", "/v1/acl/logout"),
+    ):
+        assert (await site.machine.call(*request, token=credential.secret))[0] == 403, request
+    own = await site.machine.told("GET", "/v1/acl/token/self", token=credential.secret)
+    assert token["AccessorID"] not in json.dumps(own) and site.accepts(credential)
+
+
+async def test_credential_reads_no_more_than_its_token_could(site):
+    rules = 'service_prefix "web" { policy = "write" } node_prefix "" { policy = "read" }'
+    credential = await site.deploy(await site.server.secret(rules))
+    assert await site.machine.told("GET", "/v1/health/service/web", token=credential.secret)
+    assert not await site.machine.told("GET", "/v1/health/service/consul", token=credential.secret)
+
+
+async def test_replaced_credential_does_nothing(site):
+    token = await site.person()
+    old = await site.deploy(token["SecretID"])
+    await site.deploy(token["SecretID"])
+    assert not await site.reports(old.secret)
+
+
+@at_server
+async def test_alias_check_keeps_its_rights_when_the_credential_repeats_it(site):
+    token = await site.person()
+    definition = WEB | {"Checks": [{"CheckID": "db", "Name": "db", "AliasService": "consul"}]}
+    answer = await site.machine.told("PUT", f"{REGISTER}?credential", definition, token["SecretID"])
+    await site.machine.told("PUT", REGISTER, definition, answer["Secret"])
+    assert site.state[CHECKS].get((site.node, "db")).registered_by == token["AccessorID"]
 
 
 @at_agent
@@ -394,9 +469,9 @@ async def test_deletion_revokes_also_after_the_token_has_ended(site, has_ended):
     credential = await site.deploy(token["SecretID"])
     if has_ended:
         await site.end(token)
-        credential = await site.deploy(token["SecretID"])
     await site.delete(token)
-    assert not (site.accepts(credential) or await site.reports(token["SecretID"]) or site.instances())
+    assert not (site.accepts(credential) or site.instances())
+    assert not (await site.reports(token["SecretID"]) or await site.reports(credential.secret))
     await site.change(Add=["web"])
     await site.sync()
     assert not site.instances()
@@ -534,14 +609,14 @@ async def test_instance_reports_in_an_outage_with_a_token_that_its_agent_cannot_
 
     token = await site.person()
     other = await site.person()
-    await site.deploy(token["SecretID"])
+    credential = await site.deploy(token["SecretID"])
     await site.forget_tokens()
     monkeypatch.setattr(site.machine.client.registry.servers, "request", no_answer)
     statuses = [
-        (await site.machine.call("PUT", "/v1/agent/check/pass/service:web", token=row["SecretID"]))[0]
-        for row in (token, other)
+        (await site.machine.call("PUT", "/v1/agent/check/pass/service:web", token=secret))[0]
+        for secret in (token["SecretID"], credential.secret, other["SecretID"])
     ]
-    assert statuses[0] == 200 and statuses[1] >= 500
+    assert statuses[:2] == [200, 200] and statuses[2] >= 500
 
     second = {"Name": "web", "ID": "web-2", "Port": 8081}
     status, *_ = await site.machine.call("PUT", "/v1/agent/service/register", second, token["SecretID"])

@@ -84,6 +84,25 @@ async def test_token_deletion_closes_only_xds_streams_using_that_token(site, tok
         assert (await other.read()).resources
 
 
+@pytest.mark.parametrize("has_run", [False, True])
+async def test_ended_token_keeps_a_client_that_has_run_and_starts_none(site, token, has_run):
+    web = {"Name": "web", "Port": 8080, "Connect": {"SidecarService": {}}}
+    await site.told("PUT", "/v1/agent/service/register", web, token["SecretID"])
+    if has_run:
+        async with connected(site, token["SecretID"]) as call:
+            await next_leaf(call)
+    await site.told("DELETE", f"/v1/acl/token/{token['AccessorID']}?credentials=keep")
+    async with connected(site, token["SecretID"]) as call:
+        assert await next_leaf(call) if has_run else (await ending(call))[0] == "PERMISSION_DENIED"
+
+
+async def test_credential_of_a_sidecar_gets_no_second_key(site):
+    web = {"Name": "web", "Port": 8080, "Connect": {"SidecarService": {}}}
+    credential = await site.told("PUT", "/v1/agent/service/register?credential", web)
+    async with connected(site, credential["Secret"]) as call:
+        assert (await ending(call))[0] == "PERMISSION_DENIED"
+
+
 async def test_root_rotation_sends_new_leaf_only_to_valid_tokens(site, token, rotate):
     async with connected(site, MANAGEMENT) as other, connected(site, token["SecretID"]) as call:
         old, _ = await next_leaf(call), await next_leaf(other)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from registry.acl.caller import UNRESTRICTED
 from registry.catalog.render import render_catalog_check
 from registry.catalog.state import State
 from registry.catalog.tables.checks import Check, CheckDefinition
@@ -29,6 +30,6 @@ def test_kind_has_a_probe_and_is_shown_under_its_documented_key(kind):
 @pytest.mark.parametrize("kind", DIALLED, ids=lambda kind: kind.name)
 def test_kind_that_dials_is_restricted_and_follows_its_machine(kind):
     check = check_of(kind, "10.0.0.1")
-    (restricted,) = Registrar(caller=None, is_from_here=False).restrict([check], [], State())
+    (restricted,) = Registrar(UNRESTRICTED, is_from_here=False).restrict([check], [], State())
     assert restricted.from_elsewhere
     assert readdress_check(check, None, "10.0.0.1", "10.0.0.2") == check_of(kind, "10.0.0.2")

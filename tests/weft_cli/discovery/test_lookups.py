@@ -8,7 +8,7 @@ from aiohttp.test_utils import make_mocked_request
 
 from tests.weft_cli.discovery.test_rows import HOST, LISTENERS, entry
 from weft_cli.discovery import lookups
-from weft_cli.discovery.relay import Answer
+from weft_cli.discovery.relay import Answer, Sender
 
 
 class Registry:
@@ -36,7 +36,7 @@ def look_up(registry, monkeypatch):
     async def addresses(found):
         return [HOST], LISTENERS
 
-    view = lookups.Lookups(registry, SimpleNamespace(token="", addresses=addresses))
+    view = lookups.Lookups(registry, SimpleNamespace(sender=Sender.with_token(""), addresses=addresses))
 
     async def status_for(name):
         return (await view.answer(make_mocked_request("GET", lookups.HEALTH + name), lookups.HEALTH)).status

@@ -46,8 +46,8 @@ def test_token_for_all_services_may_be_no_problem(sound, changes):
     assert run(["doctor", "--token=t"]) == 0
 
 
-def unit_problems(registry, unit, secret):
-    units = {unit: UnitState(unit, True, True, "active", "running")}
+def unit_problems(registry, unit, secret, status=""):
+    units = {unit: UnitState(unit, True, True, "active", "running", status=status)}
     port = int(registry.address.rpartition(":")[2])
     machine = Machine("vm1", units, {"http_port": port}, tokens={unit: secret})
     found = run_checks(machine, ApiClient(machine.registry), "", is_given=False)
@@ -71,15 +71,13 @@ RESTART = "on vm1: systemctl restart weft-service@web"
 )
 def test_unit_with_a_wrong_token_gets_a_local_secret(sound, secret, answer, words, steps):
     sound.answers(answer or b"ACL not found", SELF, status=200 if answer else 403)
-    sound.answers(b"ACL not found", "/v1/agent/checks", status=403)
     ((text, *remedy),) = unit_problems(sound, "weft-service@web", secret)
     assert words in text and remedy == steps
 
 
 def test_ended_token_of_a_running_instance_is_replaced_without_a_restart(sound):
     sound.answers(b"ACL not found", SELF, status=403)
-    sound.answers({}, "/v1/agent/checks")
-    ((text, *remedy),) = unit_problems(sound, "weft-service@web", "t")
+    ((text, *remedy),) = unit_problems(sound, "weft-service@web", "t", "in service")
     assert "its next start would fail" in text and remedy == [ADD, STORE]
 
 

@@ -18,6 +18,7 @@ from weft_cli.supervisor.instance import Instance
 
 OLD = Credential("dc1/vm1/orders", "o" * 43, "-----BEGIN CERTIFICATE-----", ("10.0.0.1:8502",), "a.consul")
 NEW = replace(OLD, secret="n" * 43)
+TOKEN_ENDED = ApiError(403, "ACL not found", Coded(Code.TOKEN_UNKNOWN))
 NO_SERVERS = ApiError(500, "No known Consul servers")
 
 
@@ -29,13 +30,20 @@ class Registry:
 
     def __init__(self):
         self.answers = [NEW]
-        self.absence = self.removal = None
+        self.absence = self.removal = self.resumption = self.held = None
         self.node_name, self.domain, self.addresses = "vm1", OLD.trust_domain, ()
 
     def register(self):
         if isinstance(answer := self.answers.pop(0), Exception):
             raise answer
         return answer
+
+    def hold(self, credential):
+        self.held = credential
+
+    def resume(self, _port):
+        if self.resumption:
+            raise self.resumption
 
     def deregister(self):
         if self.removal:
@@ -122,8 +130,25 @@ async def test_outage_after_a_refusal_does_not_bring_the_old_credential_back(kep
     assert load(kept.path) == NEW
 
 
+@pytest.mark.parametrize("step", [CredentialFile.obtain, CredentialFile.replace])
+async def test_credential_that_is_in_force_outlives_its_token(kept, registry, step):
+    registry.answers = [TOKEN_ENDED]
+    await step(kept)
+    assert (kept.is_old, registry.held, load(kept.path)) == (False, OLD, OLD)
+
+
+@pytest.mark.invariant("revocation")
+async def test_dead_credential_gives_the_refusal_of_the_token(kept, registry):
+    registry.answers = [TOKEN_ENDED, NO_SERVERS, NEW]
+    registry.resumption = ApiError(403, "Permission denied")
+    with pytest.raises(ApiError, match="ACL not found; give a token"):
+        await kept.replace()
+    await kept.replace()
+    assert registry.held == NEW
+
+
 async def test_old_credential_is_kept_while_cluster_awaits_restore(kept, registry):
-    registry.domain, registry.answers = "empty.consul", [ApiError(403, "ACL not found")]
+    registry.domain, registry.answers = "empty.consul", [TOKEN_ENDED]
     await kept.obtain()
     assert kept.is_old
 
