@@ -1,7 +1,6 @@
 """Authorises registrations, whether they come through the agent, the catalog or a transaction."""
 
 from collections.abc import Iterable
-from operator import attrgetter
 
 from ..acl.access import Access
 from ..acl.caller import Caller
@@ -9,16 +8,12 @@ from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS, Check
 from ..catalog.tables.services import SERVICES, Service
 from ..replica.attempts import rely_on
+from .fixed_part import fixed_part
 from .permission import (
     require_check_write,
     require_health_write,
     require_service_change,
     require_service_write,
-)
-
-_who_and_where = attrgetter(
-    *("name", "kind", "connects_to", "application_id"),
-    *("address", "port", "ports", "socket_path", "tagged_addresses"),
 )
 
 
@@ -33,7 +28,7 @@ def authorize_register(
         rely_on(SERVICES, service.node, service.id)
         if taken := state[SERVICES].get((service.node, service.id)):
             require_service_change(caller, taken)
-        if caller.is_instance and not (taken and _who_and_where(taken) == _who_and_where(service)):
+        if caller.is_instance and not (taken and fixed_part(taken) == fixed_part(service)):
             caller.require_token()
         authorised.add((service.node, service.id))
     for check in checks:

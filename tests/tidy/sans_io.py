@@ -57,6 +57,7 @@ SANS_IO = (
     "registry.limits.requests",
     "registry.limits.settings",
     "registry.limits.source",
+    "registry.local_services.fixed_part",
     "registry.local_services.validation",
     "registry.mesh",
     "weft_cli.translators",

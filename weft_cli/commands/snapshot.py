@@ -137,7 +137,7 @@ def _describe_access(report: Restored | None) -> Iterator[str]:
         yield "secrets of the snapshot that stay revoked, unless you restore with --revive-secrets:"
         yield from map(_describe_secret, revoked)
     if lost := report.get("Lost"):
-        yield "removed by the restore (a `weft run` that has lost its token stops its application):"
+        yield "removed by the restore (an instance that has lost its token is out of service):"
         yield from _describe_lost(lost)
 
 

@@ -209,16 +209,19 @@ class Registration:
         except WeftError:
             return False
 
-    def update(self, instance: Instance, token: str | None = None) -> None:
-        """Replaces the registration. Its health, its maintenance and the sidecar's credential stay."""
+    def update(self, instance: Instance, api: ApiClient | None = None) -> None:
+        """Replaces the registration. Its health, its maintenance and the sidecar's credential stay.
+
+        `api` replaces the client in use, unless the registry refuses it.
+        """
         with self._writing:
-            api = self._client_with(token)
+            api = api or self.api
             api.call("PUT", "/v1/agent/service/register", {}, instance.definition())
             _write_further_rows(api, instance, self.instance.further_rows)
             self.instance = instance
             self._use(api)
 
-    def _client_with(self, token: str | None) -> ApiClient:
+    def client_with(self, token: str | None) -> ApiClient:
         return self.api if token is None else self.api.with_token(token).without_waiting()
 
     def _use(self, api: ApiClient) -> None:
@@ -231,7 +234,7 @@ class Registration:
 
     def adopt(self, instance: Instance, token: str) -> None:
         """Takes over the old supervisor's registration in a hot restart. Any maintenance mode stays on."""
-        self._use(self._client_with(token))
+        self._use(self.client_with(token))
         self.instance = instance
         self._is_new = False
 
@@ -251,7 +254,7 @@ class Registration:
         `token` replaces the one in use, unless the registry refuses it.
         """
         with self._writing:
-            api = self._client_with(token)
+            api = self.client_with(token)
             self._register_running(api.fresh_copy(SHORT_TIMEOUT_S), sidecar_port, {})
             self._use(api)
             self._restore_further_rows(api.fresh_copy(SHORT_TIMEOUT_S))

@@ -54,16 +54,21 @@ class LiveSettings:
         registration = self._registration
         variables = self._updated | update.variables
         async with self._registering:
-            before = registration.instance, registration.api.token
+            before = registration.instance, registration.api
             wanted = self._reread(registration.instance, variables)
             if wanted is None:
                 return UpdateOutcome.NEEDS_RESTART
             instance, checks = wanted
-            if (instance, update.token, checks) == (*before, self.checks):
+            if (instance, update.token, checks) == (
+                registration.instance,
+                registration.api.token,
+                self.checks,
+            ):
                 return UpdateOutcome.UNCHANGED
             if outage := await asyncio.to_thread(registration.detect_outage):
                 raise Unavailable(f"cannot update the sidecar while the servers are unavailable: {outage}")
-            await asyncio.to_thread(registration.update, instance, update.token)
+            api = await asyncio.to_thread(registration.client_with, update.token)
+            await asyncio.to_thread(registration.update, instance, api)
             ends = time.monotonic() + UPDATE_S
             while problem := await asyncio.to_thread(
                 listener_problem, self._sidecar.ready_file, instance.all_upstreams

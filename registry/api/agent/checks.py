@@ -57,7 +57,7 @@ async def register_check(call: Call, body: CheckDefinitionBody) -> Reply:
     await call.parts.agent.register_check(
         spec, call.caller, is_from_here=call.is_local, is_plain=is_plain_http(call.headers)
     )
-    if spec.type == "alias":  # an alias check reads its target with this token
+    if spec.type == "alias" and not call.caller.is_instance:  # it reads its target with this token
         secret = extract_token(call.query.text("token"), call.headers)
         await call.parts.tokens.save_service_token(key_for_check(spec.id or spec.name), secret)
     call.parts.runner.sync()

@@ -380,7 +380,8 @@ async def test_credential_keeps_its_instance_after_the_tokens_end(site):
     assert await site.reports(secret) and await site.reports(secret, "warn")
     assert await site.machine.told("GET", "/v1/health/service/consul", token=secret)
 
-    upstreams = {"Proxy": {"Upstreams": [{"DestinationName": "db", "LocalBindPort": 5432}]}}
+    proxy = {"LocalServiceAddress": "::1", "Config": {"weft_supervised": True}}
+    upstreams = {"Proxy": proxy | {"Upstreams": [{"DestinationName": "db", "LocalBindPort": 5432}]}}
     await site.machine.told("PUT", REGISTER, WEB | {"Connect": {"SidecarService": upstreams}}, secret)
     await site.machine.told(
         "PUT", "/v1/agent/service/maintenance/web-sidecar-proxy?enable=true", token=secret
@@ -416,6 +417,15 @@ async def test_credential_does_nothing_else(site):
         ("PUT", REGISTER, WEB | {"Port": 81}),
         ("PUT", REGISTER, WEB | {"TaggedAddresses": {"wan": {"Address": "192.0.2.9", "Port": 80}}}),
         ("PUT", REGISTER, WEB | {"Connect": {"SidecarService": {"Port": 1}}}),
+        *(
+            ("PUT", REGISTER, WEB | {"Connect": {"SidecarService": {"Proxy": proxy}}})
+            for proxy in (
+                {"LocalServiceAddress": "192.0.2.9"},
+                {"LocalServicePort": 22},
+                {"Config": {"bind_port": 1}},
+                {"Expose": {"Paths": [{"Path": "/", "LocalPathPort": 22, "ListenerPort": 2222}]}},
+            )
+        ),
         ("PUT", "/v1/agent/check/register", script),
         ("PUT", "/v1/agent/check/pass/service:web-2"),
         ("PUT", "/v1/agent/service/deregister/web-2"),

@@ -278,7 +278,7 @@ async def test_restore_names_the_tokens_and_instances_that_it_removes(
         await new.told("PUT", f"{REGISTER}?credential", {"Name": name, "Port": 80}, token["SecretID"])
     await restored_by_command(new, archive, tmp_path / "backup.snap")
     heading, *named = capsys.readouterr().err.splitlines()
-    assert "stops its application" in heading
+    assert "is out of service" in heading
     assert named == [f"  token {newer['AccessorID']} (pay)", "  instance dc1/n1/pay"]
 
     for _ in range(LOST_SHOWN + 2):

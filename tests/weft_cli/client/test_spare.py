@@ -1,13 +1,18 @@
 """A supervisor's requests go on with its credential once the registry no longer knows its token."""
 
+from unittest.mock import Mock
+
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from weft.kernel import codes
 from weft.kernel.codes import Code, Coded
+from weft.kernel.errors import EnvironmentProblem
 from weft_cli.client.api import ApiClient, ApiError
 from weft_cli.discovery.relay import Relay, Sender
+from weft_cli.supervisor import live_settings
+from weft_cli.supervisor.instance import Instance, Registration, Upstream
 
 UNKNOWN = ApiError(403, "ACL not found", Coded(Code.TOKEN_UNKNOWN))
 DENIED = ApiError(403, "Permission denied", Coded(Code.PERMISSION_DENIED))
@@ -68,6 +73,20 @@ def test_new_token_is_judged_alone(api, refusals):
     refusals["new"] = UNKNOWN
     with pytest.raises(ApiError):
         api.with_token("new").get("/")
+
+
+async def test_update_that_fails_is_taken_back_by_the_credential(api, refusals, sent, monkeypatch):
+    monkeypatch.setattr(live_settings, "UPDATE_S", 0)
+    monkeypatch.setattr(live_settings, "listener_problem", lambda *_: "the port is taken")
+    running = Instance("web", "web")
+    registration = Registration(api, running)
+    registration.hold(Mock(secret="credential"))
+    wanted = Instance("web", "web", upstreams=(Upstream("db", 5432),))
+    settings = live_settings.LiveSettings(registration, Mock(), None, lambda *_: (wanted, None))
+    refusals["token"] = UNKNOWN
+    with pytest.raises(EnvironmentProblem, match="the port is taken"):
+        await settings.apply(Mock(variables={}, token="new"))
+    assert (registration.instance, sent[-2:]) == (running, ["new", "credential"])
 
 
 @pytest.mark.parametrize(("code", "status"), [(Code.TOKEN_UNKNOWN, 200), (Code.PERMISSION_DENIED, 403)])
