@@ -119,8 +119,8 @@ def start_shop(mesh):
     mesh.weft("intention create web orders")
     for vm in mesh.vms:
         mesh.start(vm, "orders", APPLICATION)
-        vm.write("services.token", mesh.servers[0].run(f"cat {KEYS}/services.token"))  # the release made it
-        vm.run("weft enable orders --port 9001 --token-file services.token")
+        mesh.admit(vm, "orders")
+        vm.run("weft enable orders --port 9001")
     proxy = {"Upstreams": [{"DestinationName": "orders", "LocalBindPort": 9002}]}
     web = {"Name": "web", "Port": 9000, "Connect": {"SidecarService": {"Proxy": proxy}}}
     caller = mesh.servers[0]
@@ -146,6 +146,7 @@ def test_an_upgrade_and_a_rollback_under_load_fail_no_call():
         with no_failed_call(caller):
             assert mesh.front.path(PACKAGE).exists()
             previous = mesh.back.run("weft --version")
+            folder = mesh.back.run("ls /opt/weft/versions").strip()
             for host in mesh.hosts:
                 host.run(block("upgrading.md", "Prepare"), timeout_s=INSTALL_S)
             assert len(behind(mesh)) == 8
@@ -157,7 +158,7 @@ def test_an_upgrade_and_a_rollback_under_load_fail_no_call():
             caller.run("systemctl reload weft-sidecar@web")
             mesh.until(lambda: not behind(mesh), "all run the new version")
 
-            roll_back = block("upgrading.md", "Roll back").replace("VERSION", previous.split()[1])
+            roll_back = block("upgrading.md", "Roll back").replace("VERSION", folder)
             mesh.back.run(roll_back)
             restart(mesh, mesh.back)
             assert mesh.back.run("weft --version") == previous
