@@ -46,7 +46,7 @@ def _once(weft: Sequence[str]) -> Json:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="weft-bench-")))
         side = agent_sides.weft(stack, directory, weft)
         server, agent = side.processes
-        roles: dict[str, list[int]] = {"agent": [agent.pid], "supervisors": [], "sidecars": [], "tethers": []}
+        roles: dict[str, list[int]] = {"agent": [agent.pid], "runners": [], "sidecars": [], "tethers": []}
         for number in range(SERVICES):
             for role, pid in _processes(_service(stack, directory, weft, side.http, number)):
                 roles[role].append(pid)
@@ -81,10 +81,10 @@ def _service(stack: ExitStack, directory: Path, weft: Sequence[str], agent_port:
     return child
 
 
-def _processes(supervisor: Child) -> Iterator[tuple[str, int]]:
+def _processes(runner: Child) -> Iterator[tuple[str, int]]:
     """Weft's processes of one service, by role. The application is not among them."""
-    yield "supervisors", supervisor.pid
-    for pid, command in procfs.children(supervisor.pid).items():
+    yield "runners", runner.pid
+    for pid, command in procfs.children(runner.pid).items():
         if _APPLICATION not in command:
             yield "sidecars" if "sidecar" in command else "tethers", pid
 

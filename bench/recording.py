@@ -17,7 +17,7 @@ from .results import Json
 
 LATEST = Path("bench/results/latest.json")  # git ignores it
 RECORDED = [name for name, part in PARTS.items() if part.minutes]
-_PRODUCT = ("ca", "registry", "sidecar", "weft", "weft_cli")
+_PRODUCT = ("ca", "registry", "sidecar", "weft", "weft_cli", "weft_instance")
 
 
 def about() -> Json:

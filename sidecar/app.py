@@ -4,15 +4,16 @@ The sidecar loads its credential, gets a certificate and a snapshot, and starts 
 configuration delta swaps the snapshot, and each new certificate rotates the TLS contexts. On SIGTERM the
 sidecar drains and exits with 0. If its credential is revoked, it exits at once. If the credential is only
 suspended, the sidecar starts afresh, and waits until it is resumed.
+
+Under a supervisor, the sidecar is only an object of its process, which may hold several in turn.
 """
 
 import asyncio
 import json
-import os
 import random
 import signal
-from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
@@ -20,7 +21,6 @@ from typing import TYPE_CHECKING, Self
 import structlog
 
 from weft.host import open_files, shared_network, systemd
-from weft.host.programs import wait_for_exit
 from weft.identity import credential as credentials
 from weft.kernel.aio import Tasks
 from weft.kernel.blocking import on_disk, on_disk_or
@@ -32,8 +32,7 @@ from weft.mesh_client.errors import CredentialRejected, CredentialSuspended, Reg
 from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Session
-from weft.protocol import rows
-from weft.protocol.readiness import healthy_marker
+from weft.protocol.rows import Rows
 from weft.protocol.scraping import Source
 
 from .admin.agent_socket import serve_agent_metrics
@@ -50,11 +49,10 @@ from .control_plane.subscription import Subscription, version_of
 from .gateways.placeholder_cert import sign_or_placeholder
 from .lifecycle import memory
 from .lifecycle.handover import Handover, Takeover, inherit_sockets
-from .lifecycle.marker_file import sync_marker
 from .lifecycle.serving import MakeSwitch, Serving, Switch, make_engine
 from .lifecycle.sockets import Binder, Sockets
 from .lifecycle.successor import Successor
-from .lifecycle.supervisor_link import SupervisorLink
+from .lifecycle.supervised import Supervisor
 from .policy.compile import compile_snapshot
 from .telemetry.exporters import Exporters
 from .telemetry.sinks import Sinks
@@ -67,35 +65,33 @@ if TYPE_CHECKING:
 
 # How long a starting sidecar waits for the registry before it falls back to its cached state.
 CACHE_FALLBACK_S = 3.0
-ORPHAN_S = 5.0  # grace period for open streams after the supervisor dies
 LINGER_MIN_S = 5.0  # for the calls that a replaced process has just accepted, even with --drain-timeout=0
 UNCLAIMED_S = 10.0  # inherited listeners close if no configuration claims them within this time
 
 log = structlog.get_logger(__name__)
 
 
-def run(config: SidecarConfig, supervisor_pid: int = 0) -> None:
-    """Runs a sidecar on uvloop until SIGTERM, SIGINT or the end of its supervisor. Raises WeftError."""
+def run(config: SidecarConfig) -> None:
+    """Runs a sidecar on uvloop until SIGTERM or SIGINT. Raises WeftError."""
     open_files.raise_limit()
     with asyncio.Runner(loop_factory=EventLoop) as runner:
-        make_switch = make_engine if config.workers == 1 else partial(make_worker_pool, config)
-        runner.run(
-            serve(lambda: Sidecar(config, SystemClock(), random.Random(), make_switch), supervisor_pid)
-        )
+        runner.run(serve(partial(make_sidecar, config)))
 
 
-async def serve(make_sidecar: Callable[[], Sidecar], supervisor_pid: int = 0) -> None:
-    """Runs a sidecar, and starts a new one each time that its credential is suspended.
+def make_sidecar(config: SidecarConfig, supervisor: Supervisor | None = None) -> Sidecar:
+    make_switch = make_engine if config.workers == 1 else partial(make_worker_pool, config)
+    return Sidecar(config, SystemClock(), random.Random(), make_switch, supervisor)
 
-    Under a supervisor, CredentialSuspended is raised instead, and the supervisor gets a new credential.
-    """
+
+async def serve(make_sidecar: Callable[[], Sidecar]) -> None:
+    """Runs a sidecar, and starts a new one each time that its credential is suspended."""
     is_resuming = False
     sidecar = make_sidecar()
     while True:
         try:
-            return await sidecar.run(supervisor_pid, is_resuming=is_resuming)
+            return await sidecar.run(is_resuming=is_resuming)
         except CredentialSuspended as error:
-            if supervisor_pid or sidecar.is_stopping:
+            if sidecar.is_stopping:
                 raise
             log.error("credential suspended; serving nothing until it is resumed", error=str(error))
             systemd.notify("STATUS=waiting for the agent to register the instance again")
@@ -129,20 +125,23 @@ class Sidecar:
     Raises ConfigError on an unusable credential, DataDirProblem on an unusable state directory."""
 
     def __init__(
-        self, config: SidecarConfig, clock: Clock, rng: random.Random, make_switch: MakeSwitch
+        self,
+        config: SidecarConfig,
+        clock: Clock,
+        rng: random.Random,
+        make_switch: MakeSwitch,
+        supervisor: Supervisor | None = None,
     ) -> None:
         self._config = config
         self._clock = clock
         self._rng = rng
-        self._credential = credentials.load(config.credential)
+        self._supervisor = supervisor
+        self._credential = supervisor.credential if supervisor else credentials.load(self._credential_file)
         key = self._credential.instance_key
         self._state = StateDir(config.state_dir, key) if config.state_dir else None
         self._writer = StateWriter(self._state) if self._state else None
         self._telemetry = Telemetry()
-        newest = partial(
-            on_disk_or, (), config.credential.parent, credentials.read_addresses, config.credential
-        )
-        self._session = Session(self._credential, config.registry, newest, self._save_servers)
+        self._session = Session(self._credential, config.registry, self._newest_servers, self._save_servers)
         if self._state:
             self._session.begin_with(self._state.load_servers(self._credential))
         sign = partial(sign_or_placeholder, self._session.sign, clock)
@@ -153,10 +152,10 @@ class Sidecar:
         self._sockets = Sockets(config.workers, inherited)
         self._successor = Successor()
         self._handover: Handover | None = None
-        self._serving = Serving(make_switch, self._telemetry, self._sinks, clock, self._sockets)
-        self._pages = Pages(key, self._serving, self._telemetry, self._sockets)
+        self.serving = Serving(make_switch, self._telemetry, self._sinks, clock, self._sockets)
+        self.pages = Pages(key, self.serving, self._telemetry, self._sockets)
         self._admin = Admin(
-            {"/ready": self._pages.ready, "/metrics": self._pages.metrics, "/config": self._pages.config},
+            {"/ready": self.pages.ready, "/metrics": self.pages.metrics, "/config": self.pages.config},
             {"/tap": self._open_tap},
         )
         self._tasks = Tasks(self._fail)
@@ -165,12 +164,24 @@ class Sidecar:
         self._app_metrics = _application_metrics(config.app_metrics) if config.app_metrics else None
         scrape_app = self._app_metrics.scrape if self._app_metrics else None
         self._reporter = LoadReporter(
-            self._session, self._telemetry, self._open_tap, rng, self._pages.scrape, scrape_app
+            self._session, self._telemetry, self._open_tap, rng, self.pages.scrape, scrape_app
         )
         self._stop_requests = 0
         self._grace_s = config.drain_timeout_s
-        self._is_supervised = False
         self._is_orphan = False
+        self._ended = asyncio.get_running_loop().create_future()
+        self._force_stop = asyncio.Event()
+
+    @property
+    def _credential_file(self) -> Path:
+        assert self._config.credential is not None  # for the type checker
+        return self._config.credential
+
+    async def _newest_servers(self) -> tuple[str, ...]:
+        if self._supervisor:
+            return self._supervisor.credential.registry_addresses
+        file = self._credential_file
+        return await on_disk_or((), file.parent, credentials.read_addresses, file)
 
     def with_servers_of(self, previous: Sidecar) -> Self:
         """Takes the servers that this process's last sidecar has learned, unless the credential is new."""
@@ -178,26 +189,16 @@ class Sidecar:
             self._session.begin_with(previous._session.learned)
         return self
 
-    async def run(self, supervisor_pid: int = 0, *, is_resuming: bool = False) -> None:
-        """Runs until a signal arrives. Raises any error that makes serving impossible. `is_resuming` says
+    async def run(self, *, is_resuming: bool = False) -> None:
+        """Runs until `stop`. Raises any error that makes serving impossible. `is_resuming` says
         that the last sidecar of this process has ended with a suspended credential."""
-        self._ended = asyncio.get_running_loop().create_future()
-        self._force_stop = asyncio.Event()
-        self._is_supervised = bool(supervisor_pid)
-        self._link = SupervisorLink(self._sockets, supervisor_pid)
-        self._rows_address = os.environ.get(rows.VARIABLE, "") if supervisor_pid else ""
-        address = "" if self._takeover else await self._open_admin()
-        self._listen_for_signals()
         try:
-            self._tasks.spawn_vital(partial(self._serve, address, supervisor_pid, is_resuming), "start")
+            address = "" if self._takeover else await self._open_admin()
+            self._tasks.spawn_vital(partial(self._serve, address, is_resuming), "start")
             if is_resuming:  # systemd's watchdog is armed already
                 self._tasks.spawn_loop(systemd.feed_watchdog, "watchdog")
-            if supervisor_pid:
-                self._tasks.spawn_vital(partial(self._watch_supervisor, supervisor_pid), "supervisor")
-                if self._config.ready_file:
-                    marker = healthy_marker(self._config.ready_file)
-                    self._tasks.spawn_loop(partial(sync_marker, marker, self._pages.is_healthy), "mark")
-            else:
+            if not self._supervisor:
+                self._listen_for_signals()
                 self._tasks.spawn_vital(shared_network.watch, "shared network")
             await self._ended
             await self._drain()
@@ -222,11 +223,24 @@ class Sidecar:
         elif not self._ended.done():
             self._ended.set_result(None)
 
+    async def abandon(self) -> None:
+        """Stops, and frees the state directory and the admin port at once, which the next process needs."""
+        self._is_orphan = True
+        self._abandon_state()
+        if not self._stop_requests:
+            self.stop()
+        self._sockets.release(Address(self._config.admin_host, self._config.admin_port))
+        await self._admin.close()
+
+    async def use_rows(self, rows: Rows) -> None:
+        await self.serving.use_rows(rows)
+        self._keep_sockets()
+
     def _listen_for_signals(self) -> None:
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, self.stop)
-        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._reopen_logs)
-        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, self._serving.turn_callers_away)
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self.reopen_logs)
+        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, self.serving.turn_callers_away)
         asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, self._hot_restart)
 
     def _worker_pool(self) -> WorkerPool | None:
@@ -234,14 +248,14 @@ class Sidecar:
             return None
         from .workers.supervisor import WorkerPool
 
-        switch = self._serving.switch
+        switch = self.serving.switch
         return switch if isinstance(switch, WorkerPool) else None
 
     def _open_tap(self, query: str) -> AbstractContextManager[Feed]:
         pool = self._worker_pool()
         return open_feed(self._sinks, query) if pool is None else pool.open_tap(query)
 
-    def _reopen_logs(self) -> None:
+    def reopen_logs(self) -> None:
         if (pool := self._worker_pool()) is not None:
             pool.reopen_logs()
         self._tasks.spawn(self._exporters.reopen(), "reopen the access log")
@@ -281,6 +295,7 @@ class Sidecar:
             systemd.notify(f"MAINPID={self._successor.pid}")
         self._abandon_state()
         self._drain_reports.silence()
+        self._return_sockets()
         assert self._handover is not None
         self._grace_s = max(self._grace_s, self._handover.linger_s, LINGER_MIN_S)
         self._tasks.spawn(self._linger(self._handover), "linger")
@@ -290,9 +305,6 @@ class Sidecar:
         drained_at = self._clock.monotonic() + self._config.drain_timeout_s
         await self._admin.close()
         self._sockets.close()  # or callers would hang at a port that the successor gives up
-        if self._is_supervised and (ready := self._config.ready_file):
-            with suppress(OSError):
-                await on_disk_or(None, ready.parent, ready.unlink)  # tells the supervisor
         await handover.wait_until_outdated()
         await asyncio.sleep(max(0.0, drained_at - self._clock.monotonic()))
         log.warning("too many old processes linger; the oldest ends its connections")
@@ -310,9 +322,8 @@ class Sidecar:
     def _take_over(self) -> None:
         """Called once this process serves. Listens for a successor, and releases the predecessor."""
         if self._config.state_dir is not None:
-            self._handover = Handover(
-                self._config.state_dir, self._sockets, self._on_replaced, self._successor.run
-            )
+            succeed = _refuse_reload if self._supervisor else self._successor.run
+            self._handover = Handover(self._config.state_dir, self._sockets, self._on_replaced, succeed)
             self._handover.start()
         if self._takeover is not None:
             self._sockets.take_over()
@@ -325,13 +336,9 @@ class Sidecar:
 
     # --- start ---
 
-    async def _serve(self, admin_address: str, supervisor_pid: int, is_resuming: bool) -> None:
-        if self._rows_address:
-            from .lifecycle.rows_link import RowsLink
-
-            await RowsLink(self._rows_address, supervisor_pid, self._serving, self._share_sockets).start(
-                self._tasks
-            )
+    async def _serve(self, admin_address: str, is_resuming: bool) -> None:
+        if self._supervisor and (rows := self._supervisor.rows):  # the first listeners serve those given out
+            await self.use_rows(rows)
         stored = self._state.load_config() if self._state and not is_resuming else None
         cached = compile_snapshot(*stored) if stored else None
         svid, fresh = await self._first_svid(cached is not None, is_resuming)
@@ -339,23 +346,27 @@ class Sidecar:
         self._subscribe(svid, cached)
         if cached:
             await self._fall_back_to_cache(cached, timeout_s=CACHE_FALLBACK_S if fresh else 0.0)
-        await self._serving.started.wait()
+        await self.serving.started.wait()
         if self._config.catches_catalog:
             from .lifecycle.address_feed import feed_addresses
 
-            self._tasks.spawn_loop(partial(feed_addresses, self._serving), "addresses for the redirect")
+            self._tasks.spawn_loop(partial(feed_addresses, self.serving), "addresses for the redirect")
         self._exporters.start()
         self._tasks.spawn_vital(self._reporter.run, "observation")
         self._tasks.spawn_loop(self._serve_agent_metrics, "metrics for the agent")
         self._tasks.spawn_loop(self._drain_reports.run, "reports of a drain")
         address = admin_address or await self._open_admin()
         self._take_over()
+        log.info("ready", admin=address, instance=self._credential.instance_key, hot_path=describe_mode())
+        if self._supervisor:
+            self._supervisor.on_serving(address)
+            return
         if not is_resuming:
             self._tasks.spawn_loop(systemd.feed_watchdog, "watchdog")
         await self._announce_ready(address)
 
     async def _serve_agent_metrics(self) -> None:
-        pages = {Source.SIDECAR.value: self._pages.metrics}
+        pages = {Source.SIDECAR.value: self.pages.metrics}
         if self._app_metrics:
             pages[Source.APPLICATION.value] = self._app_metrics.page
         await serve_agent_metrics(self._credential.instance_key, pages, self._admin.closed)
@@ -372,7 +383,7 @@ class Sidecar:
             self._telemetry,
             cached,
             on_demand=on_demand,
-            has_rows=bool(self._rows_address),
+            has_rows=self._supervisor is not None and self._supervisor.rows is not None,
             has_app_metrics=self._app_metrics is not None,
             catches_catalog=self._config.catches_catalog,
         )
@@ -402,13 +413,13 @@ class Sidecar:
     async def _fall_back_to_cache(self, snapshot: Snapshot, timeout_s: float) -> None:
         try:
             async with asyncio.timeout(timeout_s):
-                await self._serving.started.wait()
+                await self.serving.started.wait()
         except TimeoutError:
             log.warning("serving the cached configuration", index=snapshot.index)
-            await self._link.open()
-            await self._serving.use_cached(snapshot)
-            self._share_sockets()
-            await self._configure_exporters(self._serving.snapshot or snapshot)
+            self._borrow_sockets()
+            await self.serving.use_cached(snapshot)
+            self._keep_sockets()
+            await self._configure_exporters(self.serving.snapshot or snapshot)
             if not self._telemetry.deltas_applied:
                 self._telemetry.config_index = snapshot.index
                 self._telemetry.config_version = version_of(snapshot.source)
@@ -416,8 +427,6 @@ class Sidecar:
     async def _announce_ready(self, admin_address: str) -> None:
         memory.trim_after_startup()
         systemd.notify("READY=1", "STATUS=serving")
-        key = self._credential.instance_key
-        log.info("ready", admin=admin_address, instance=key, hot_path=describe_mode())
         if path := self._config.ready_file:
             try:
                 await on_disk(path.parent, _write_whole, path, json.dumps({"admin": admin_address}) + "\n")
@@ -429,18 +438,28 @@ class Sidecar:
     # --- changes ---
 
     async def _apply_snapshot(self, snapshot: Snapshot) -> None:
-        await self._link.open()
-        await self._serving.use_snapshot(snapshot)
-        self._share_sockets()
+        self._borrow_sockets()
+        await self.serving.use_snapshot(snapshot)
+        self._keep_sockets()
         await self._configure_exporters(snapshot)
         self._check_signing_root()
         self._drain_reports.set_draining(snapshot.draining)
         if self._writer:
             self._writer.queue_config(snapshot.source, snapshot.index)
 
-    def _share_sockets(self) -> None:
-        if self._serving.snapshot is not None:
-            self._link.follow(self._serving.snapshot)
+    def _keep_sockets(self) -> None:
+        """Keeps the sockets of exactly the upstreams and the rows for the supervisor's next sidecar."""
+        if self._supervisor and (snapshot := self.serving.snapshot):
+            addresses = [upstream.listen for upstream in snapshot.upstreams.values() if upstream.has_listener]
+            self._sockets.keep({str(address) for address in (*addresses, *snapshot.row_listeners)})
+
+    def _borrow_sockets(self) -> None:
+        if self._supervisor and not self._stop_requests:
+            self._supervisor.lend(self._sockets)
+
+    def _return_sockets(self) -> None:
+        if self._supervisor:
+            self._supervisor.take_back()
 
     def _has_unsaved_rules(self) -> bool:
         """An orphan saves nothing. Neither does a replaced process, but its successor answers for that."""
@@ -453,7 +472,7 @@ class Sidecar:
             await self._exporters.configure(snapshot)
 
     def _apply_svid(self, svid: Svid, save: bool = True) -> None:
-        self._serving.use_svid(svid)
+        self.serving.use_svid(svid)
         self._check_signing_root()
         if self._writer and save:
             self._writer.queue_svid(svid)
@@ -465,8 +484,8 @@ class Sidecar:
             self._writer.queue_servers(self._credential, addresses)
 
     def _check_signing_root(self) -> None:
-        svid = self._serving.svid
-        snapshot = self._serving.snapshot
+        svid = self.serving.svid
+        snapshot = self.serving.snapshot
         if svid is not None and snapshot is not None:
             self._identity.on_signing_root(svid, snapshot.signing_key_id)
             self._identity.on_revocations(svid, snapshot.revoked)
@@ -474,37 +493,24 @@ class Sidecar:
 
     # --- end ---
 
-    async def _watch_supervisor(self, supervisor_pid: int) -> None:
-        """Stops if the supervisor dies. The next sidecar needs our ports and state directory at once."""
-        await wait_for_exit(supervisor_pid)
-        log.error("supervisor exited; shutting down", grace_s=ORPHAN_S)
-        self._is_orphan = True
-        self._abandon_state()
-        if not self._stop_requests:
-            self.stop()
-        self._sockets.release(Address(self._config.admin_host, self._config.admin_port))
-        await self._admin.close()
-        await asyncio.sleep(ORPHAN_S)
-        self._force_stop.set()
-
     async def _drain(self) -> None:
         log.info("draining", grace_s=self._grace_s)
-        self._pages.draining = True
+        self.pages.draining = True
         if self._handover is not None:
             await self._handover.close()  # a draining sidecar accepts no successor
-        await self._link.close()
-        if not self._successor.pid:
+        self._return_sockets()
+        if not (self._supervisor or self._successor.pid):
             systemd.notify("STOPPING=1")
-        drain = self._tasks.spawn(self._serving.drain(self._grace_s), "drain")
+        drain = self._tasks.spawn(self.serving.drain(self._grace_s), "drain")
         hurried = self._tasks.spawn(self._force_stop.wait(), "hurried")
         await asyncio.wait((drain, hurried), return_when=asyncio.FIRST_COMPLETED)
         if not drain.done():
-            await self._serving.drain(0.0)
+            await self.serving.drain(0.0)
 
     async def _on_credential_revoked(self, *, is_suspended: bool) -> None:
         """Cuts all traffic and clears the cache, because the registry withdrew our credential."""
-        self._pages.draining = True
-        await self._serving.drain(0.0)
+        self.pages.draining = True
+        await self.serving.drain(0.0)
         if self._writer:
             await self._writer.clear(keeps_servers=is_suspended)
 
@@ -514,12 +520,18 @@ class Sidecar:
         if self._takeover is not None:
             self._takeover.close()
         await self._tasks.close()
-        await self._link.close()
+        self._return_sockets()
+        if not self.pages.draining:  # an error has ended it, and the process may go on
+            await self.serving.drain(0.0)
         await self._exporters.close()
         await self._admin.close()
         await self._session.close()
         self._sockets.close()
         log.info("stopped")
+
+
+async def _refuse_reload(_environment: Mapping[str, str]) -> str:
+    return "it has a supervisor; use `weft unit reload`"
 
 
 def _write_whole(path: Path, text: str) -> None:

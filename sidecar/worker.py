@@ -20,7 +20,7 @@ from weft.kernel.errors import EnvironmentProblem, PortTaken, WeftError
 from weft.mesh_client.heartbeats import Watchdog
 from weft.mesh_client.identity import svid_of_pem
 from weft.pb.mesh.v1 import mesh_pb2
-from weft.protocol.rows import NO_ROWS
+from weft.protocol.rows import NO_ROWS, Rows
 from weft.protocol.tap_query import parse_tap
 from weft.telemetry import logs
 
@@ -142,7 +142,7 @@ class Worker:
             case Kind.CONFIG:
                 self._configs.put_nowait(message)
             case Kind.ROWS:
-                self._rows = NO_ROWS.changed(json.loads(message.content))
+                self._rows = Rows.from_json(json.loads(message.content))
             case Kind.BOUND:
                 self._binder.bound(message)
             case Kind.STATUS:

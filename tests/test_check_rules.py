@@ -16,7 +16,7 @@ from tests.registry.local_services.probing import http_server, prober
 from tests.support.data_plane.proxy_engines import EngineMesh
 from tests.support.sources import PROJECT
 from tests.support.waiting import until
-from weft_cli.supervisor.application_check import Checks, check
+from weft_instance.supervisor.application_check import Checks, check
 
 ROWS = {200: "200 to", 299: "200 to", 302: "301, 302", 304: "any other from", 429: "429", 503: "503"}
 ROWS |= {404: "any other |", 500: "any other |"}

@@ -27,6 +27,7 @@ from sidecar.proxy.peer_replies import own_reply_reason
 from tests.support.sources import PROJECT
 from tests.weft_cli.doctor.findings import HERE
 from tests.weft_cli.fake_api import FakeRegistry
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel import codes
 from weft.kernel.codes import UNCODED, Code, Coded
 from weft.kernel.files import write_private
@@ -36,16 +37,15 @@ from weft.mesh_client.server_list import ServerList
 from weft.protocol import check_outputs
 from weft.protocol.warning_header import WARNINGS
 from weft.telemetry import journal
-from weft_cli.client.api import ApiClient, ApiError
 from weft_cli.client.conditional import repeat_if_changed
 from weft_cli.commands import acl_revoke, drain, rotate
 from weft_cli.doctor import checks as doctor_checks
 from weft_cli.doctor.machine import Machine
 from weft_cli.doctor.units import check_failing
 from weft_cli.program import run
-from weft_cli.supervisor import sidecar_process
-from weft_cli.supervisor.instance import is_supervised
 from weft_cli.units import state as unit_state
+from weft_instance.supervisor import own_sidecar
+from weft_instance.supervisor.instance import is_supervised
 
 OTHER_WORDS = "quite other words"
 IN_THE_BROWSER = {Code.ACL_DISABLED, Code.NEEDS_OVERRIDE}  # tests/ui/test_codes.py
@@ -174,18 +174,17 @@ def doctor_names_the_addresses(message: Message) -> bool:
     return any("0.0.0.0:80, [::]:80" in it.text for it in doctor_checks.check_exposed([message.as_check()]))
 
 
-def watched_sidecar(message: Message) -> Mock:
+def watched_sidecar(message: Message) -> own_sidecar.OwnSidecar:
     """Returns the sidecar after the supervisor has read its `/ready` once."""
     page = {"reason": message.text, "registry_connected": False, "code": message.coded.code}
-    message.patch.setattr(sidecar_process, "get_admin_json", lambda *_: page)
-    message.patch.setattr(sidecar_process, "next_tick", AsyncMock(side_effect=[None, EOFError]))
-    message.patch.setattr(sidecar_process, "RECONNECT_TIMEOUT_S", 0)
-    sidecar = Mock(ready_file=Path("ready"), is_serving=AsyncMock(return_value=True), _has_ended=False)
-    registration = Mock(detect_outage=lambda: None)
+    message.patch.setattr(own_sidecar, "next_tick", AsyncMock(side_effect=[None, EOFError]))
+    message.patch.setattr(own_sidecar, "RECONNECT_TIMEOUT_S", -1)
+    sidecar = own_sidecar.OwnSidecar(Mock())
+    sidecar.on_serving("")
+    sidecar.readiness = lambda: page
+    sidecar.cut = Mock()
     with suppress(EOFError):
-        asyncio.run(
-            sidecar_process.SidecarProcess.watch_connection(sidecar, registration, AsyncMock(), Mock())
-        )
+        asyncio.run(sidecar.watch_connection(Mock(detect_outage=lambda: None), AsyncMock(), Mock()))
     return sidecar
 
 
@@ -212,11 +211,6 @@ def advice_for(unit: str, message: Message, earlier: str = "") -> str:
 
 def doctor_advises(unit: str, command: str) -> Decision:
     return lambda message: command in advice_for(unit, message)
-
-
-def doctor_follows_the_child(message: Message) -> bool:
-    earlier = 'weft: no port\n{"exit_cause": "port_taken", "facts": {"port": 21000}}'
-    return "sport = :21000" in advice_for("weft-service@web", message, earlier)
 
 
 def case(code: Code, usual_text: str, decide: Decision, **facts: object) -> Any:
@@ -264,13 +258,12 @@ CASES = [
     case(Code.TTL_EXPIRED, "TTL expired", supervisor_counts_as_gone),
     case(Code.TTL_EXPIRED, "TTL expired", doctor_blames_the_supervisor),
     case(Code.APP_FROZEN, "the application does not respond", lambda it: watched_sidecar(it).is_app_frozen),
-    case(Code.CERTIFICATE_EXPIRED, "certificate expired", lambda it: watched_sidecar(it).kill.called),
+    case(Code.CERTIFICATE_EXPIRED, "certificate expired", lambda it: watched_sidecar(it).cut.called),
     case(
         Code.CREDENTIAL_SUSPENDED,
         "the instance was deregistered in the catalog, and its agent may register it again",
         sidecar_waits_for_its_agent,
     ),
-    case(Code.CHILD_FAILED, "the sidecar failed to start; see the line above", doctor_follows_the_child),
     case(
         Code.FILE_EXPOSED,
         "token file /srv/a: others may read it (mode 0644); run: chmod 600 /srv/a",

@@ -29,16 +29,16 @@ from sidecar.config.state_dir import StateDir
 from tests.samples.logs import read_sample
 from tests.support.real_processes.released import RELEASES
 from tests.support.real_processes.servers import TOKEN
+from weft.api_client import login_store
 from weft.identity import credential
 from weft.kernel.files import read_token, write_private
 from weft.protocol.lineage import Lineage
 from weft.protocol.machines import subject_of_secret
 from weft.proxy_rules.claims import claims_of
-from weft_cli.client import login_store
-from weft_cli.discovery.state import restore
 from weft_cli.program import run
-from weft_cli.supervisor import picked_ports
 from weft_cli.units import application, records, systemd
+from weft_instance.discovery.state import restore
+from weft_instance.supervisor import picked_ports
 
 COMMITS = [release[:8] for release in RELEASES]
 since_0_3_0 = pytest.mark.parametrize("folder", COMMITS[3:], indirect=True)

@@ -5,6 +5,6 @@ from .host.import_path import prefer_own_modules
 
 def main() -> None:
     prefer_own_modules()  # before the command line imports its libraries
-    from weft_cli import program
+    from weft_cli import entry
 
-    program.main()
+    entry.main()

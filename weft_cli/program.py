@@ -4,12 +4,9 @@ Each command is a module that exports `command`, a click command or group. `TASK
 --help` imports none of them.
 """
 
-import gc
 import importlib
 import os
 import re
-import signal
-import sys
 from collections.abc import Sequence
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any
@@ -19,9 +16,9 @@ import click
 from weft import __version__
 from weft.kernel.codes import Code, Coded
 from weft.kernel.errors import InvariantBroken, UsageError, WeftError, first_code
-from weft.kernel.escape import printable
 from weft.kernel.text import trim
-from weft.telemetry import journal
+
+from .process import print_error
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -94,10 +91,6 @@ TASKS = {
 }
 """The commands with their one-line help, grouped under the headings of `weft --help`."""
 COMMANDS = {name: line for commands in TASKS.values() for name, line in commands.items()}
-
-_DAEMONS = frozenset(("dev", "server", "agent", "run", "sidecar", "gateway"))
-_YOUNG_OBJECTS = 10_000  # allocations between garbage collections; the default of 700 slows imports down
-_YOUNG_COLLECTIONS = 20  # before one of the next generation; more than the imports of a server cause
 
 
 def module_of(command: str) -> str:
@@ -180,16 +173,22 @@ def run(arguments: Sequence[str]) -> int:
         return error.exit_code
     except click.UsageError as error:
         where = error.ctx.command_path if error.ctx else "weft"
-        return _print_error(f"{error.format_message()} (see: {where} --help)", error.exit_code, error)
+        return print_error(f"{error.format_message()} (see: {where} --help)", error.exit_code, _coded(error))
     except click.ClickException as error:
-        return _print_error(error.format_message(), error.exit_code, error)
+        return print_error(error.format_message(), error.exit_code, _coded(error))
     except click.Abort, KeyboardInterrupt:
-        return _print_error("interrupted", 130)
+        return print_error("interrupted", 130)
     except InvariantBroken:
         raise  # a bug report needs the traceback
     except WeftError as error:
-        return _print_error(str(error), error.exit_code, error)
+        return print_error(str(error), error.exit_code, _coded(error))
     return result if isinstance(result, int) else 0
+
+
+def _coded(error: Exception) -> Coded:
+    coded = first_code(error)
+    is_flag = coded.code is Code.OTHER and type(error) is click.BadParameter
+    return Coded(Code.INVALID_FLAG) if is_flag else coded
 
 
 def _expand_help_and_version(arguments: Sequence[str]) -> list[str]:
@@ -218,46 +217,3 @@ def _check_input(arguments: Sequence[str]) -> None:
             flag = arguments[number - 2]
             named = flag if re.fullmatch("--[a-z-]+", flag) else f"argument {number}"
             raise UsageError(f"{named} is not UTF-8; set the terminal to UTF-8")
-
-
-def main() -> None:
-    _open_closed_streams()
-    if os.getpid() == 1:
-        signal.signal(signal.SIGTERM, _exit_on_signal)
-    journal.mark_crashes()
-    gc.set_threshold(_YOUNG_OBJECTS, _YOUNG_COLLECTIONS)
-    if _DAEMONS.intersection(sys.argv[1:2]):
-        # Prevent the import of `rich`. structlog loads it (5 MB, 40 ms) for tracebacks that we never print.
-        sys.modules.setdefault("rich", None)  # type: ignore[arg-type]  # None is how Python says "not here"
-    try:
-        sys.exit(run(sys.argv[1:]))
-    except Exception as bug:  # Python itself would exit with 1, the code of an ordinary failure
-        sys.excepthook(type(bug), bug, bug.__traceback__)
-        sys.exit(InvariantBroken.exit_code)
-
-
-def _open_closed_streams() -> None:
-    """Opens /dev/null for each standard stream that was closed at the start.
-
-    After `2>&-`, the next file or socket would otherwise get descriptor 2, and with it the log's lines.
-    """
-    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
-        if getattr(sys, name) is None:
-            descriptor = os.open(os.devnull, os.O_RDWR)  # the lowest one that is free
-            os.set_inheritable(descriptor, True)
-            setattr(sys, name, os.fdopen(descriptor, mode, errors="backslashreplace", closefd=False))
-
-
-def _exit_on_signal(number: int, _frame: object) -> None:
-    """Exits on a signal, which PID 1 does not do by default. Daemons install their own handlers later."""
-    sys.exit(128 + number)
-
-
-def _print_error(message: str, exit_code: int, error: Exception | None = None) -> int:
-    line = "weft: " + printable(" ".join(message.split()))
-    print(journal.for_stderr(line, "error"), file=sys.stderr)
-    coded = first_code(error)
-    if coded.code is Code.OTHER and type(error) is click.BadParameter:
-        coded = Coded(Code.INVALID_FLAG)
-    journal.record_exit(coded)
-    return exit_code

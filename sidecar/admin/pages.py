@@ -34,22 +34,22 @@ class Pages:
 
     def ready(self, _headers: Headers) -> Page:
         """Answers 200 while the sidecar serves, even without a registry. Otherwise 503 with a reason."""
+        body = self.readiness()
+        return json_page(body, HTTPStatus.OK if body["ready"] else HTTPStatus.SERVICE_UNAVAILABLE)
+
+    def readiness(self) -> dict[str, Any]:
         missing = self._not_ready_reason()
-        status = HTTPStatus.SERVICE_UNAVAILABLE if missing else HTTPStatus.OK
         body = {"ready": not missing, **not_ready_fields(missing), "instance": self._instance_key}
         body[APP_BUSY] = bool(self._telemetry.sees_app_busy)
         if ports := self._plaintext_ports():
             body[PLAINTEXT_PORTS] = ports
-        return json_page(body | {"registry_connected": self._telemetry.registry_connected}, status)
+        return body | {"registry_connected": self._telemetry.registry_connected}
 
     def _plaintext_ports(self) -> list[dict[str, object]]:
         snapshot = self._serving.snapshot
         ports = (snapshot.inbound, *snapshot.inbound.other_ports.values()) if snapshot else ()
         addresses = (port.plaintext for port in ports if port.plaintext)
         return [{"host": at.host, "port": at.port, "open": self._sockets.holds(at)} for at in addresses]
-
-    def is_healthy(self) -> bool:
-        return self._telemetry.registry_connected and not self._not_ready_reason()
 
     async def metrics(self, headers: Headers) -> Page:
         if self._serving.switch is not None:

@@ -25,7 +25,7 @@ class SidecarConfig:
     `registry` overrides the server addresses in the credential. `admin_port` 0 picks a free port.
     """
 
-    credential: Path
+    credential: Path | None = None  # None under a supervisor, which holds it
     registry: tuple[str, ...] = ()
     admin_host: str = "127.0.0.1"
     admin_port: int = 0

@@ -57,7 +57,7 @@ def make_engine(
     workers: int = 1,
 ) -> Switch:
     """Builds the data path in this process. `workers` is the number of such processes."""
-    from ..gateways.roles import engine_for  # imported late, as a supervisor never needs the engines
+    from ..gateways.roles import engine_for  # imported late, as the parent of workers never needs the engines
 
     return engine_for(snapshot.role)(
         snapshot=snapshot,
@@ -105,8 +105,9 @@ class Serving:
     async def use_rows(self, rows: Rows) -> None:
         """Adds the rows of mesh discovery to the present snapshot, and to all later ones."""
         async with self._changing:
+            is_news = rows is not self._rows
             self._rows = rows
-            if self.snapshot is not None:
+            if is_news and self.snapshot is not None:
                 await self._use_snapshot(self.snapshot)
 
     async def use_cached(self, snapshot: Snapshot) -> None:

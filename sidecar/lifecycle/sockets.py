@@ -15,7 +15,7 @@ from typing import Protocol
 import structlog
 
 from weft.host.own_address import address_family
-from weft.host.socket_channel import UNIX
+from weft.host.unix_sockets import UNIX
 from weft.kernel.errors import EnvironmentProblem, PortTaken
 
 from ..config.traffic import Address
@@ -39,7 +39,7 @@ class Sockets:
     """The listening sockets of one process.
 
     An address without `inherited` sockets gets `copies` new ones, and the kernel balances over them. The
-    sockets of the addresses in `kept` stay open without a listener, because the supervisor holds them too.
+    sockets of the addresses in `kept` stay open without a listener, for the supervisor's next sidecar.
     The files of inherited Unix sockets are the predecessor's until `take_over`, and the successor's after
     `hand_over`. Only in between does a release remove them.
     """
@@ -108,10 +108,10 @@ class Sockets:
     def kept_at(self, name: str) -> list[socket.socket]:
         return self._held.get(name, []) if name in self.kept else []
 
-    def close_kept(self) -> None:
-        """Closes our copies of the kept sockets, and leaves their files."""
-        for name in self.kept:
-            self._close_named(name)
+    def take_kept(self) -> dict[str, list[socket.socket]]:
+        """Gives the kept sockets away. Their files stay, whichever listener is released later."""
+        names = self.kept.intersection(self._held).difference(self._twins)
+        return {name: self._held.pop(name) for name in names}
 
     def release(self, address: Address) -> None:
         self.release_named(str(address))

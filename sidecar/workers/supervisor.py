@@ -344,7 +344,7 @@ class WorkerPool:
         return delta.SerializeToString()
 
     def _send_rows(self, workers: list[_Worker]) -> None:
-        content = json.dumps(self._snapshot.rows.changes_since(NO_ROWS)).encode()
+        content = json.dumps(self._snapshot.rows).encode()
         for worker in workers:
             self._queue_message(worker, Kind.ROWS, content)
 

@@ -14,6 +14,6 @@ def test_footprint_bench_counts_each_process_once_and_leaks_none(monkeypatch):
     found = footprint.measure(1, None, lambda _: None)
     assert children() == before
     assert [it["processes"] for it in found.values()] == [1, 1, 1, 1, 4, 1]
-    assert found["tethers"]["pss_mb"] < 2 < found["supervisors"]["pss_mb"]
+    assert found["tethers"]["pss_mb"] < 2 < found["runners"]["pss_mb"]
     assert found["agent"]["wakeups"] > 0 == found["tethers"]["wakeups"]
     assert "| agent and services | 4 |" in footprint.markdown(found)

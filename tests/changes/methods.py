@@ -9,7 +9,7 @@ from tests.support.data_plane.ingress import definition
 from tests.support.data_plane.scripted import Calls, Peer, grpc, refuses, serves, silent
 from tests.support.processes import free_port
 from tests.support.protocols.wire import dial
-from weft_cli.supervisor.instance import Upstream
+from weft_instance.supervisor.instance import Upstream
 
 OK, NOT_FOUND, DENIED, UNIMPLEMENTED, INTERNAL = 0, 5, 7, 12, 13
 PAY, BROKEN, FLAKY, SEARCH = (f"/shop.Till/{it}" for it in ("Pay", "Broken", "Flaky", "Search"))

@@ -24,7 +24,7 @@ from tests.support.processes import free_port
 from tests.support.protocols.listener import HOST, listening
 from weft.protocol.change_risks import Risk
 from weft_cli.commands.apply import NEEDS_ATTENTION, RESULTS
-from weft_cli.supervisor.instance import Upstream
+from weft_instance.supervisor.instance import Upstream
 
 TICK_S, RATE, PATIENCE_S, WARM_S = 1 / TICKS_PER_S, 5, 3, 16
 BEFORE, DURING = "before", "during"  # when an election takes place

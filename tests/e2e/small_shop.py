@@ -233,8 +233,8 @@ def open_long_poll(shop):
 
 def killed_sidecar(shop):
     shop.open_calls()
-    supervisor = shop.main_pid(shop.struck, "weft-service@orders")
-    shop.struck.run(f"kill -KILL $(cat /proc/{supervisor}/task/*/children)")
+    pid = shop.main_pid(shop.struck, "weft-service@orders")
+    shop.struck.run(f"kill -KILL {pid}")
 
 
 def upgrade(shop):

@@ -15,7 +15,7 @@ from tests.support.plugins import external_programs
 from tests.support.processes import Child, free_port, sidecar_port_flag
 from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
-from weft_cli.supervisor.updates import Update, UpdateOutcome, send
+from weft_instance.supervisor.updates import Update, UpdateOutcome, send
 
 pytestmark = pytest.mark.peer("prometheus")
 

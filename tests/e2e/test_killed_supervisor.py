@@ -1,9 +1,7 @@
-"""`kill -9` of `weft sidecar --service` leaves no sidecar behind."""
+"""`weft sidecar --service` is one process, and returns from `kill -9` without its registry."""
 
 import contextlib
 import os
-import select
-import signal
 import socket
 import socketserver
 import threading
@@ -12,7 +10,6 @@ from tests.support.forking import WEFT
 from tests.support.processes import Child, children, free_port, sidecar_port_flag
 from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
-from weft.host.linux import pidfd_open
 
 
 def test_sidecar_restarts_after_supervisor_kill_while_registry_is_down(tmp_path):
@@ -26,25 +23,16 @@ def test_sidecar_restarts_after_supervisor_kill_while_registry_is_down(tmp_path)
         eventually(ready.exists, "the sidecar serves")
         return process
 
-    def kill(pid, pidfd):
-        if not select.select([pidfd], [], [], 0)[0]:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
-        os.close(pidfd)
-
     ports = f"--admin-address=127.0.0.1:{free_port()} {sidecar_port_flag()}"
     with contextlib.ExitStack() as stack:
         with running_dev() as dev:
             first = start(dev.http)
             eventually((state / "config").exists, "the configuration is on disk")
-        (pid,) = children(first.pid)
-        sidecar = pidfd_open(pid)
-        stack.callback(kill, pid, sidecar)
+        assert not children(first.pid)
         first.kill()
         # It hangs up at once. On a closed port of loopback, commands wait for a registry that starts.
         dead = stack.enter_context(socketserver.TCPServer(("127.0.0.1", 0), socketserver.BaseRequestHandler))
         threading.Thread(target=dead.serve_forever, args=(0.05,)).start()
         stack.callback(dead.shutdown)
         start(f"127.0.0.1:{dead.server_address[1]}")
-        assert select.select([sidecar], [], [], 30)[0], "the first sidecar has ended"
         socket.create_connection(("127.0.0.1", port)).close()

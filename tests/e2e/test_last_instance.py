@@ -10,10 +10,10 @@ from tests.e2e.test_supervisor_steps import in_maintenance, supervised
 from tests.support.processes import free_port
 from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
-from weft_cli.client.api import ApiClient
-from weft_cli.supervisor.core import Spare
-from weft_cli.supervisor.instance import Instance, Registration
-from weft_cli.supervisor.other_instances import find_spare
+from weft.api_client.client import ApiClient
+from weft_instance.supervisor.core import Spare
+from weft_instance.supervisor.instance import Instance, Registration
+from weft_instance.supervisor.other_instances import find_spare
 
 
 def add_instance(dev, name, *tags):

@@ -23,7 +23,7 @@ from tests.support.waiting import eventually
 from tests.weft_cli.commands.auth_method import KEY, METHOD
 from weft.protocol.machines import LOCAL_PREFIX
 from weft_cli.program import run
-from weft_cli.supervisor.updates import Update, UpdateOutcome, send
+from weft_instance.supervisor.updates import Update, UpdateOutcome, send
 
 LISTED = ["web", "orders", "behind-envoy", "terminating-gateway/terminating-gateway"]
 
@@ -218,16 +218,15 @@ def test_running_service_moves_to_its_local_secret_and_leaves_with_its_entry(sit
     port = free_port()
     flags = ("--service=moved", f"--port={port}", f"--state-dir={tmp_path}", "--drain-timeout=0")
     command = [*STARTED, "sidecar", site.address, *flags, sidecar_port_flag(), f"--token={token['SecretID']}"]
-    with started(named("moved", port)), started(command) as (supervisor, output):
+    with started(named("moved", port)), started(command) as (_, output):
         await_call(web, "moved")
-        sidecar = sidecar_of(supervisor)
         assert run(["machine", "add", "vm", "moved", site.address, f"--token={TOKEN}"]) == 0
         assert run(["machine", "token", "moved", site.address]) == 0
         secret = capsys.readouterr().out.split()[-1]
         assert eventually(lambda: send(tmp_path, Update({}, secret)), "it answers") is UpdateOutcome.APPLIED
         site.server.ok("DELETE", f"/v1/acl/token/{token['AccessorID']}")
         await_call(web, "moved")
-        assert sidecar_of(supervisor) == sidecar
+        assert "sidecar exited" not in output.text
         upstream = find(web[0], "moved")
         assert run(["machine", "remove", "vm", "moved", site.address, f"--token={TOKEN}"]) == 0
         assert name_at(upstream) == ""

@@ -17,16 +17,16 @@ import pytest
 from bench import procfs
 from tests.e2e.supervised import started
 from tests.support.forking import STARTED, WEFT
-from tests.support.processes import children, free_port, listens, read_proc, sidecar_port_flag
+from tests.support.processes import children, command_line, free_port, listens, read_proc, sidecar_port_flag
 from tests.support.real_processes.dev import running_dev
 from tests.support.real_processes.released import PROJECT, released_source
 from tests.support.waiting import eventually
-from weft_cli.client.api import ApiClient
+from weft.api_client.client import ApiClient
 from weft_cli.program import run
-from weft_cli.supervisor.instance import Instance, Registration
-from weft_cli.supervisor.local_lock import holder_pid
-from weft_cli.supervisor.other_instances import has_instance_outside
-from weft_cli.supervisor.updates import Update, UpdateOutcome, send
+from weft_instance.supervisor.instance import Instance, Registration
+from weft_instance.supervisor.local_lock import holder_pid
+from weft_instance.supervisor.other_instances import has_instance_outside
+from weft_instance.supervisor.updates import Update, UpdateOutcome, send
 
 MANAGEMENT = "5f0c2c0e-7d0b-4b55-9d6a-0c1f6f3f7a11"
 REGISTER = "/v1/agent/service/register"
@@ -301,10 +301,8 @@ def test_ports_and_registration_outlive_crash_update_reload_and_restart(dev, tmp
         orders, billing = find(caller.view, "orders"), find(caller.view, "billing")
         own = {"ID": "x", "Name": "cart", "Tags": ["own"], "Check": {"TTL": "1h"}}
         assert ask(caller.view, REGISTER, own).status == 200
-        (sidecar,) = children(caller.pid)
-        os.kill(sidecar, signal.SIGKILL)
-        caller.output.expect("sidecar exited")
-        assert find(caller.view, "orders") == orders
+        caller.first.kill()
+    with caller.running():
         holds()
         same = {"WEFT_MESH_DISCOVERY": "1", "WEFT_DISCOVERY_ADDR": caller.view}
         assert send(caller.state, Update(same | {"WEFT_TAG": "new"}, "")) is UpdateOutcome.APPLIED
@@ -317,6 +315,22 @@ def test_ports_and_registration_outlive_crash_update_reload_and_restart(dev, tmp
     assert not dev.ok("GET", "/v1/catalog/service/cart")
     with caller.running():
         holds()
+
+
+def test_ports_and_registration_outlive_the_proxy_of_a_runner(dev):
+    view = f"127.0.0.1:{free_port()}"
+    flags = ("--service=basket", f"--http-addr={dev.http}", "--mesh-discovery", f"--discovery-addr={view}")
+    with started([*STARTED, "run", *flags, sidecar_port_flag(), "sleep", "600"]) as (runner, output):
+        output.expect("in service")
+        orders = find(view, "orders")
+        own = {"ID": "x", "Name": "basket", "Tags": ["own"], "Check": {"TTL": "1h"}}
+        assert ask(view, REGISTER, own).status == 200
+        (proxy,) = (it for it in children(runner.pid) if "sidecar" in command_line(it))
+        os.kill(proxy, signal.SIGKILL)
+        output.expect("sidecar exited")
+        assert name_at(orders) == "orders"  # the connection waits for the next proxy
+        assert find(view, "orders") == orders
+        assert "own" in ask(view, "/v1/agent/service/x").json["Tags"]
 
 
 def test_address_and_checks_outlive_an_update_and_a_restart(dev, tmp_path):

@@ -92,10 +92,11 @@ def test_instance_moves_to_a_new_token_ends_with_it_and_returns_with_the_next(
 
         registry.ok("DELETE", f"/v1/acl/token/{new['AccessorID']}")
         output.expect("instance registration failed; retrying")
-        assert not (registry.knows(name) or sidecars_of(process))
+        assert not registry.knows(name)
 
         write_private(file, last["SecretID"].encode())
-        eventually(lambda: sidecars_of(process) and passes(), "it returns")
+        eventually(passes, "it returns")
+        assert sidecars_of(process) == first
         process.terminate()
         assert process.wait(60) == 0
         said = output.whole()

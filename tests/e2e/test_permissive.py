@@ -3,6 +3,7 @@
 import json
 import socket
 from contextlib import ExitStack, suppress
+from urllib.request import urlopen
 
 import pytest
 
@@ -16,7 +17,6 @@ from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft.protocol.readiness import PLAINTEXT_PORTS
 from weft_cli import program
-from weft_cli.supervisor.upstream_readiness import get_admin_json
 
 ADDRESS = "127.0.0.2"
 STRICT = {"Kind": "service-defaults", "Name": "db", "Protocol": "tcp"}
@@ -103,10 +103,11 @@ def test_hot_restart_refuses_no_plaintext_call_and_strict_reaches_the_old_proces
         )
         sidecar("old", f"--ready-file={tmp_path / 'ready'}")
         eventually((tmp_path / "ready").exists, "the sidecar accepts a successor")
+        admin = json.loads((tmp_path / "ready").read_text())["admin"]
         eventually(
-            lambda: get_admin_json(tmp_path / "ready", "/ready")[PLAINTEXT_PORTS][0]["open"],
+            lambda: json.load(urlopen(f"http://{admin}/ready", timeout=10))[PLAINTEXT_PORTS][0]["open"],
             "it is open",
-            despite=KeyError,
+            despite=(KeyError, OSError),
         )
         caller, served = connect()
         sidecar("new", "--takeover")

@@ -16,7 +16,7 @@ from tests.support.forking import WEFT
 from tests.support.processes import Child, children, command_line, free_port, has_ended, sidecar_port_flag
 from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
-from weft_cli.supervisor import child_process
+from weft_instance.runner import children as runner_children
 
 
 class Service:
@@ -180,7 +180,7 @@ def answered(web):
 
 async def test_background_children_are_killed_when_program_exits(tmp_path):
     told = tmp_path / "pid"
-    child = child_process.Child(["sh", "-c", f"sleep 60 & echo $! > {told}; exit 3"], dict(os.environ))
+    child = runner_children.Child(["sh", "-c", f"sleep 60 & echo $! > {told}; exit 3"], dict(os.environ))
     assert await child.wait() == 3
     left = int(told.read_text())
     eventually(lambda: has_ended(left), "it is gone")

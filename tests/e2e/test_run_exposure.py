@@ -9,8 +9,8 @@ from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.real_processes.dev import running_dev
 from tests.support.real_processes.servers import TOKEN, running_servers
 from tests.support.waiting import eventually
+from weft.api_client.client import ApiClient
 from weft_cli import program
-from weft_cli.client.api import ApiClient
 
 
 def run(registry, name, port, host, *flags):

@@ -13,11 +13,11 @@ from tests.support.forking import WEFT
 from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import EnvironmentProblem
 from weft_cli import program
-from weft_cli.client.api import ApiClient
-from weft_cli.supervisor import claim as instance_claim
-from weft_cli.supervisor.instance import Instance, Registration
+from weft_instance.supervisor import claim as instance_claim
+from weft_instance.supervisor.instance import Instance, Registration
 
 
 @pytest.fixture(scope="module")
@@ -78,7 +78,7 @@ def test_duplicate_service_instance_is_refused_until_first_is_killed(dev, tmp_pa
         first.kill()
         output.expect("stopped by SIGTERM")
         with started(command) as (_, again):
-            again.expect("waiting for the application of a killed supervisor")
+            again.expect("waiting for the application of a killed `weft run`")
             (tmp_path / "go").touch()
             again.expect("in service")
 
@@ -134,7 +134,7 @@ def test_weft_run_fails_with_clear_error_when_port_is_in_use(dev):
         (line,) = refusal(run(dev, "caller", ["true"], f"--upstream=db={port}"))
         assert f"--upstream db={port}: 127.0.0.1:{port} is taken" in line
         said = refusal(run(dev, "caller", ["true"], f"--sidecar-port={port}"))
-        assert f"127.0.0.1:{port} is taken" in said[-2]
+        assert f"127.0.0.1:{port} is taken" in said[-1]
     assert not ids(dev, "caller")
 
 
@@ -170,7 +170,7 @@ def test_unrelated_listener_on_port_does_not_make_instance_healthy(dev, tmp_path
 
 def test_weft_run_logs_when_application_never_listens_on_its_port(dev):
     port = free_port()
-    impatient = "import weft.cli, weft_cli.supervisor.core as it; it.SILENT_S = 0; weft.cli.main()"
+    impatient = "import weft.cli, weft_instance.supervisor.core as it; it.SILENT_S = 0; weft.cli.main()"
     words = run(dev, "silent", server(), f"--port={port}")[len(WEFT) :]
     with started([sys.executable, "-c", impatient, *words]) as (_, output):
         output.expect(f"nothing listens on port {port}")

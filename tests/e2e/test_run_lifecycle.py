@@ -18,9 +18,9 @@ from tests.support.forking import WEFT
 from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
+from weft.api_client.client import ApiClient
 from weft_cli import program as cli
-from weft_cli.client.api import ApiClient
-from weft_cli.supervisor.instance import Instance, Registration
+from weft_instance.supervisor.instance import Instance, Registration
 
 GRPCIO = """
 import grpc, sys

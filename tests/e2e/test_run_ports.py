@@ -15,7 +15,6 @@ from tests.support.forking import STARTED, WEFT
 from tests.support.plugins import external_programs
 from tests.support.processes import PORTS, USUAL_PORTS, children, command_line, free_port, sidecar_port_flag
 from tests.support.real_processes.dev import running_dev
-from tests.support.real_processes.released import released_source
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
@@ -72,30 +71,6 @@ def test_picked_ports_differ_between_instances_and_outlast_a_sidecar(dev):
         os.kill(sidecar_of(till), signal.SIGKILL)
         output.expect("sidecar exited")
         await_answers(port, answers)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("is_rollback", [False, True])
-def test_sidecar_of_another_version_replaces_a_dead_one(dev, tmp_path, is_rollback):
-    versions = [PROJECT, released_source(tmp_path)]
-    first, second = versions if is_rollback else reversed(versions)
-    (installed := tmp_path / "installed").symlink_to(first)
-    begin = f"import os, sys; sys.path[0] = os.path.realpath({str(installed)!r}); import weft.cli as it"
-    flags = ("--service=till", "--port=env:PORT", "--upstream=books=env:BOOKS", sidecar_port_flag())
-    command = [sys.executable, "-c", f"{begin}; it.main()", "run", f"--http-addr={dev.http}", *flags]
-    with (
-        run(dev, "books", "--port=env:PORT", program=shop("books")),
-        started([*command, "--", *shop("till", "BOOKS")]) as (till, output),
-    ):
-        output.expect("in service")
-        (books,), (port,) = ports_of(dev, "books", 1), ports_of(dev, "till", 1)
-        installed.unlink()
-        installed.symlink_to(second)
-        os.kill(sidecar_of(till), signal.SIGKILL)
-        output.expect("sidecar exited")
-        output.expect('"event":"ready"')
-        await_answers(port, {f"till:{port} -> books:{books}"})
-        assert "is taken" not in output.text
 
 
 @pytest.mark.long

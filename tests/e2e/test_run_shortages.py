@@ -1,6 +1,7 @@
 """`weft run` keeps its application and its calls when descriptors, a disk or the sidecar fail it."""
 
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -40,6 +41,7 @@ def mesh(app, tmp_path):  # noqa: F811
             eventually(lambda: get(port)[0] == 200, "calls work")
             return web, output
 
+        run.dev = dev
         yield run, port
 
 
@@ -78,6 +80,35 @@ def test_request_that_waited_for_a_sidecar_runs_only_if_its_client_still_reads(m
     with patient:
         assert patient.recv(12) == b"HTTP/1.1 200"
     assert get(port)[0] == 200 and "/gone" not in app.paths
+
+
+@pytest.mark.parametrize(
+    "number",
+    [signal.SIGKILL, *(pytest.param(it, marks=pytest.mark.long) for it in (signal.SIGTERM, signal.SIGSTOP))],
+)
+def test_runner_replaces_its_proxy_and_holds_the_connections_meanwhile(mesh, number):
+    run, port = mesh
+    web, output = run()
+    others = set(children(web.pid)) - {first := sidecar_of(web)}
+    os.kill(first, number)
+    output.expect("sidecar exited")
+    socket.create_connection(("127.0.0.1", port)).close()  # not refused
+    eventually(lambda: get(port)[0] == 200, "a new proxy serves")
+    assert set(children(web.pid)) - {sidecar_of(web)} == others and sidecar_of(web) != first
+    assert ("sidecar is frozen" in output.text) == (number == signal.SIGSTOP)
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGSTOP])
+def test_instance_leaves_although_its_proxy_is_struck_in_the_stop(mesh, number):
+    run, _ = mesh
+    web, output = run()
+    os.kill(sidecar_of(web), number)
+    web.terminate()
+    if number == signal.SIGSTOP:
+        os.kill(web.pid, signal.SIGINT)  # a second signal, which shortens the runner's patience
+    web.wait(60)
+    assert not run.dev.ok("GET", "/v1/catalog/service/web")
+    assert number != signal.SIGSTOP or re.search(r'"silent_s":[234],', output.whole())
 
 
 def test_sidecar_returns_and_the_application_lives_although_their_disk_is_read_only(mesh, tmp_path):

@@ -4,6 +4,7 @@ import os
 import pwd
 import subprocess
 
+import click
 import pytest
 
 from tests.support.forking import WEFT
@@ -41,16 +42,18 @@ ME = pwd.getpwuid(os.geteuid()).pw_name
 def test_application_inherits_only_expected_environment_variables(monkeypatch, flags, inherited):
     for name, value in ALL.items():
         monkeypatch.setenv(name, value)
-    plans = []
+    launches = []
 
-    async def no_instance(supervisor):
-        plans.append(supervisor._options)
-        return 0
+    def become_runner(launch, *_):
+        launches.append(launch)
+        raise click.exceptions.Exit
 
     monkeypatch.setattr("weft.telemetry.logs.configure", lambda *_, **__: None)
-    monkeypatch.setattr("weft_cli.supervisor.supervisor.InstanceSupervisor.run", no_instance)
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+    monkeypatch.setattr("weft_instance.runner.process_tree.adopt_orphans", lambda: None)
+    monkeypatch.setattr("weft_instance.runner.main.become_runner", become_runner)
     assert run(["run", "--service", "job", *flags, "--", "env"]) == 0
-    assert {name: it for name, it in plans[0].application.environment.items() if name in ALL} == inherited
+    assert {name: it for name, it in launches[0].program.environment.items() if name in ALL} == inherited
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="another user needs root")

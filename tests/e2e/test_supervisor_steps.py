@@ -10,11 +10,11 @@ import pytest
 
 from tests.e2e.supervised import started
 from tests.support.forking import STARTED
-from tests.support.processes import children, free_port, sidecar_port_flag
+from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 from weft_cli.program import run
-from weft_cli.supervisor.local_lock import holder_pid
+from weft_instance.supervisor.local_lock import holder_pid
 
 ECHO = """
 import socketserver, sys
@@ -94,17 +94,15 @@ def test_connection_outlives_hot_restart_of_both_ends(mesh, monkeypatch):
     assert echoes(connect()) and dev.passing("db")
 
 
-@pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGTERM, marks=pytest.mark.long)])
 @pytest.mark.parametrize("workers", ["", pytest.param("2", marks=pytest.mark.long)])
-def test_connection_waits_while_the_sidecar_restarts(mesh, monkeypatch, number, workers):
-    _, web, _, connect = mesh
+def test_connection_waits_while_the_sidecar_restarts(mesh, monkeypatch, workers):
+    dev, web, _, connect = mesh
     if workers:
         monkeypatch.setenv("WEFT_WORKERS", workers)
         assert web.step("reload") == 0 and web.first.wait(60) == 0
     with connect() as before:
         assert echoes(before)
-    (sidecar,) = children(web.pid)
-    os.kill(sidecar, number)
+    dev.ok("PUT", "/v1/agent/service/deregister/web")
     web.output.expect("sidecar exited")
     connect()  # not refused
     # An overloaded machine may take longer for the restart than the supervisor holds a connection.

@@ -11,13 +11,14 @@ from tests.faults import load, shim
 from tests.faults.machines import BRIDGE_NAME, Process
 from tests.faults.mesh_under_faults import GRPC_PORT, NAMED, NAMED_IS_UNUSED, SERVERS, MeshUnderFaults
 from tests.faults.promises import Cell
+from weft_instance.runner.children import signal_each
 
 ILL_S = 2.5  # long enough for two checks of the supervisor
 
 
 class Victim(NamedTuple):
     name: str  # in MeshUnderFaults.processes
-    process: Process  # for a proxy, its supervisor, whose log it shares
+    process: Process  # for a proxy under `weft run`, its runner, whose log it shares
     pid: int
 
 
@@ -32,7 +33,7 @@ def choose(mesh: MeshUnderFaults, kind: str) -> Victim:
     else:
         name = {"agent": "vm1", "gateway": "gateway"}.get(kind, "orders-2")
     process = mesh.processes[name]
-    return Victim(name, process, process.sidecar_pid() if kind in ("sidecar", "gateway") else process.pid)
+    return Victim(name, process, process.sidecar_pid() if kind in ("supervisor", "sidecar") else process.pid)
 
 
 @contextlib.contextmanager
@@ -41,7 +42,7 @@ def strike(mesh: MeshUnderFaults, cell: Cell, victim: Victim) -> Iterator[Callab
     with contextlib.ExitStack() as stack:
         if cell.fault == "frozen":
             os.kill(victim.pid, signal.SIGSTOP)
-            stack.callback(os.kill, victim.pid, signal.SIGCONT)
+            stack.callback(signal_each, [victim.pid], signal.SIGCONT)  # a runner may have killed it
             yield lambda: 1
         elif cell.fault == "partition":
             stack.enter_context(shim.ordered(victim.pid, cell.fault))

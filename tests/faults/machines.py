@@ -135,7 +135,7 @@ class Process:
         return self._process.exit_code is None
 
     def sidecar_pid(self) -> int:
-        """The proxy that this process supervises."""
+        """The proxy of this runner."""
         (pid,) = (it for it in children(self.pid) if "sidecar" in command_line(it))
         return pid
 

@@ -57,7 +57,7 @@ EXCEPTIONS = (
         "these clients ask the agent that hears no server, and do not allow stale answers",
     ),
     (
-        "sidecar-frozen",
+        "s[iu]*-frozen",  # supervisor and sidecar share a process
         ("calls web>orders", "calls gateway>orders", "calls orders-2>billing", "deny at orders-2"),
         "the frozen sidecar serves nothing: its own calls fail, and those sent to it until callers notice",
     ),

@@ -21,7 +21,7 @@ from tests.faults.mesh_under_faults import (
     rules,
 )
 from tests.faults.promises import Cell, Evidence, Measure
-from weft_cli.supervisor.core import TTL_S
+from weft_instance.supervisor.core import TTL_S
 
 LEAST_S = 8.0  # past the lease of an agent
 PAST_TTL_S = TTL_S + 3.0  # for the processes that keep an instance's check alive

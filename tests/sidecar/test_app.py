@@ -3,7 +3,6 @@
 import asyncio
 import errno
 import json
-import os
 import random
 import signal
 from collections.abc import AsyncIterator, Callable
@@ -22,7 +21,6 @@ from sidecar.config.options import SidecarConfig
 from sidecar.config.snapshot import Snapshot
 from sidecar.control_plane import load_reports
 from sidecar.control_plane.identity import TlsContexts
-from sidecar.lifecycle import marker_file
 from sidecar.lifecycle.handover import inherit_sockets
 from sidecar.lifecycle.sockets import Binder
 from sidecar.telemetry.sinks import Sinks
@@ -34,7 +32,6 @@ from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import PortTaken
 from weft.mesh_client.errors import CredentialRejected, CredentialSuspended
-from weft.protocol.readiness import healthy_marker
 
 
 @dataclass
@@ -114,7 +111,6 @@ def start(registry: FakeRegistry, tmp_path: Path) -> Callable[..., Any]:
     async def starting(
         switch: RecordedSwitch | None = None,
         state: bool = False,
-        supervisor_pid: int = 0,
         drain_s: float = 7.0,
     ) -> AsyncIterator[Running]:
         recorded = switch or RecordedSwitch()
@@ -127,7 +123,7 @@ def start(registry: FakeRegistry, tmp_path: Path) -> Callable[..., Any]:
             drain_timeout_s=drain_s,
         )
         sidecar = Sidecar(config, SystemClock(), random.Random(1), recorded.make)
-        running = Running(sidecar, recorded, asyncio.ensure_future(sidecar.run(supervisor_pid)), ready_file)
+        running = Running(sidecar, recorded, asyncio.ensure_future(sidecar.run()), ready_file)
         try:
             yield running
         finally:
@@ -380,7 +376,7 @@ async def test_config_endpoint_shows_active_config_without_secrets(
 async def test_expired_certificate_fails_readiness(start: Callable[..., Any], registry: FakeRegistry) -> None:
     async with start() as running:
         await running.ready()
-        serving = running.sidecar._serving
+        serving = running.sidecar.serving
         serving.svid = replace(serving.svid, not_after=0.0)
         status, body = await running.get("/ready")
         assert (status, json.loads(body)["reason"]) == (503, "certificate expired")
@@ -393,21 +389,6 @@ async def test_unhealthy_app_fails_readiness(start: Callable[..., Any]) -> None:
         running.switch.ailing = "application unhealthy: http /health"
         status, body = await running.get("/ready")
         assert (status, json.loads(body)["reason"]) == (503, "application unhealthy: http /health")
-
-
-async def test_health_marker_file_exists_only_while_healthy(
-    start: Callable[..., Any], registry: FakeRegistry, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(marker_file, "POLL_INTERVAL_S", 0.01)
-    async with start(supervisor_pid=os.getpid()) as running:
-        well = healthy_marker(running.ready_file)
-        await until(well.exists, "it is well")
-        running.switch.ailing = "the application does not respond"
-        await until(lambda: not well.exists(), "the application's trouble shows")
-        running.switch.ailing = ""
-        await until(well.exists, "it is well again")
-        await registry.stop()
-        await until(lambda: not well.exists(), "the loss of the registry shows")
 
 
 async def test_new_root_rotates_tls_contexts(start: Callable[..., Any], registry: FakeRegistry) -> None:
@@ -423,7 +404,7 @@ async def test_sidecar_replaces_its_certificate_if_that_is_revoked(start, regist
     """Its credential was suspended and resumed while it had no server."""
     async with start() as running:
         await running.ready()
-        serving = running.sidecar._serving
+        serving = running.sidecar.serving
         serial = serving.svid.serial
         registry.push(make.revocations(serial))
         await until(lambda: serving.svid.serial != serial, "a new certificate is in use")

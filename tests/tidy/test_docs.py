@@ -14,7 +14,8 @@ import pytest
 from sidecar.policy.local_replies import LOCAL_REPLIES, LocalReply
 from tests.support.manual.examples import PAGES, blocks, commands
 from tests.support.sources import PROJECT, sources
-from weft_cli.client import api, cluster_store
+from weft.api_client import cluster_store
+from weft_cli.client import api_options
 from weft_cli.program import COMMANDS, root
 
 LINK = re.compile(r"\]\((?!https?://|#)([^)#]+)(?:#[^)]*)?\)")
@@ -80,8 +81,8 @@ def test_file_paths_mentioned_in_docs_exist(page: Path) -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=named)
 def test_weft_commands_parse(page: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(api, "read_token", lambda _: "a-token")
-    monkeypatch.setattr(cluster_store, "find", lambda _: cluster_store.Cluster(api.ADDRESS_DEFAULT))
+    monkeypatch.setattr(api_options, "read_token", lambda _: "a-token")
+    monkeypatch.setattr(cluster_store, "find", lambda _: cluster_store.Cluster(api_options.ADDRESS_DEFAULT))
     lines = commands(blocks(page))
     quoted = [text for text in QUOTED.findall(page.read_text()) if text.startswith("weft ")]
     for line in [*lines, *(text for text in quoted if "…" not in text and "<" not in text)]:

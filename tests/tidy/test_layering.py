@@ -38,7 +38,7 @@ def imports(importer: str, *imported: str):
 
 def test_layer_diagram_lists_every_package() -> None:
     assert {*LAYERS} == {*ROOTS}
-    for root in ("weft_cli", "registry"):
+    for root in ("weft_cli", "weft_instance", "registry"):
         assert sorted(LAYERS[root]) == sorted(
             {it.name.split(".")[1] for it in sources(root) if it.name != root}
         )

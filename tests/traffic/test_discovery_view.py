@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from registry.mesh.compile import ProxyCompiler, Settings
-from sidecar.lifecycle.rows_link import readiness_of
+from sidecar.lifecycle.row_readiness import readiness_of
 from sidecar.policy.compile import compile_snapshot
 from tests.support.control_plane.changes import entry
 from tests.support.data_plane.ingress import definition
@@ -19,10 +19,10 @@ from tests.traffic.discovery_clients import CLIENTS, HEALTH
 from tests.traffic.traffic_mesh import App
 from weft.kernel.aio import Tasks
 from weft.protocol.features import ROWS, SIDECAR_FEATURES
-from weft_cli.discovery.relay import Relay, Sender
-from weft_cli.discovery.state import State
-from weft_cli.discovery.view import View
-from weft_cli.supervisor.row_addresses import RowAddresses
+from weft_instance.discovery.relay import Relay, Sender
+from weft_instance.discovery.state import State
+from weft_instance.discovery.view import View
+from weft_instance.supervisor.row_addresses import RowAddresses
 
 REGISTER = "/v1/agent/service/register"
 STYLES = {
@@ -185,9 +185,11 @@ async def test_work_for_a_look_up_grows_linearly_with_instances_that_register_tw
     few = await lines_with(range(1, 12))
     many = await lines_with(range(12, 60))
     of_view = [
-        module for module in many if module.startswith(("weft_cli.", "registry.mesh.", "sidecar.lifecycle."))
+        module
+        for module in many
+        if module.startswith(("weft_instance.", "registry.mesh.", "sidecar.lifecycle."))
     ]
-    assert "weft_cli.discovery.answers" in of_view
+    assert "weft_instance.discovery.answers" in of_view
     assert [module for module in of_view if many[module] > 6 * few[module]] == []
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from registry.rpc.drains import format_progress
 from sidecar.control_plane.drain_reports import DrainReports
-from weft_cli.supervisor.instance import Instance
+from weft_instance.supervisor.instance import Instance
 
 DRAIN = "/v1/agent/service/maintenance/a-sidecar-proxy?enable=true&reason=draining"
 

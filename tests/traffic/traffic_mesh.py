@@ -19,7 +19,7 @@ from tests.support.data_plane import proxy_engines
 from tests.support.data_plane.ingress import Edge, definition
 from tests.support.processes import free_port
 from tests.support.protocols.listener import HOST, listening
-from weft_cli.supervisor.instance import Upstream
+from weft_instance.supervisor.instance import Upstream
 
 
 class App:

@@ -4,9 +4,9 @@ import pytest
 
 from tests.support.real_processes.dev import running_dev
 from tests.ui.browser import visit
+from weft.api_client.client import ApiClient
 from weft.protocol.check_outputs import with_exposure
-from weft_cli.client.api import ApiClient
-from weft_cli.supervisor.instance import Instance, Registration
+from weft_instance.supervisor.instance import Instance, Registration
 
 pytestmark = pytest.mark.long
 

@@ -5,11 +5,11 @@ import sys
 
 SIGNALLED = """
 import os, signal, time
-from weft_cli import program
+from weft_cli import entry, program
 own = os.getpid()
 os.getpid = lambda: 1
 program.run = lambda _: os.kill(own, signal.SIGTERM) or time.sleep(60)
-program.main()
+entry.main()
 """
 
 

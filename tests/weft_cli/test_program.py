@@ -54,7 +54,7 @@ def test_closed_standard_streams_lead_to_the_null_device(tmp_path):
 
 def test_supervisors_and_sidecars_do_not_load_the_types_of_answers() -> None:
     commands = ", ".join(map(program.module_of, ("run", "sidecar", "gateway")))
-    code = f"import sys, sidecar.app, weft_cli.supervisor.instance, {commands}; print(*sys.modules)"
+    code = f"import sys, sidecar.app, weft_instance.supervisor.instance, {commands}; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
     assert not [it for it in loaded if it.startswith("weft.answers.")]
 
@@ -143,10 +143,10 @@ def test_expected_error_prints_one_line_and_sets_exit_code(
 def test_bug_prints_its_traceback_and_exits_with_70(error: str) -> None:
     script = f"""
 from weft.kernel.errors import InvariantBroken
-from weft_cli import program
+from weft_cli import entry, program
 def fail(*_, **__): raise {error}("cannot happen")
 program.root.main = fail
-program.main()
+entry.main()
 """
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
     assert done.stderr.startswith("Traceback") and done.stderr.endswith(f"{error}: cannot happen\n")

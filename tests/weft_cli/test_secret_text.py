@@ -9,8 +9,8 @@ import pytest
 
 from registry.identity.errors import TokenUnknown
 from registry.identity.management import ManagementToken, extract_token
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import ConfigError
-from weft_cli.client.api import ApiClient
 from weft_cli.program import run
 
 SECRET = b"5a0bbd0e-7c4d-4e0f"

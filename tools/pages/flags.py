@@ -31,7 +31,7 @@ OTHER_VARIABLES = {
     "`weft sidecar` reads the second.",
     "CONSUL_HTTP_SSL": "With `true`, `weft consul` uses HTTPS for an address without a scheme.",
     "TMPDIR": "Where an ingress gateway buffers large bodies. The default is `/var/tmp`.",
-    "RUNTIME_DIRECTORY": "systemd sets it. `weft run` keeps its sidecar's files there, or else in `TMPDIR`.",
+    "RUNTIME_DIRECTORY": "systemd sets it. An agent or a server puts the units' local secrets there.",
     "XDG_STATE_HOME": "The base directory of the login file. The default is `~/.local/state`.",
     "XDG_RUNTIME_DIR": "The base directory for the files of `weft connect grpc`.",
     "https_proxy HTTPS_PROXY all_proxy ALL_PROXY": "The proxy for JWKS, OIDC and ACME. The first one counts.",
@@ -49,9 +49,7 @@ OTHER_VARIABLES = {
     "JOURNAL_STREAM": "systemd sets it. If it names standard error, each log line gets its priority.",
     "NOTIFY_SOCKET WATCHDOG_USEC MAINPID": "systemd sets these for readiness, its watchdog and reloads.",
     "LISTEN_PID LISTEN_FDS LISTEN_FDNAMES FDSTORE": "systemd sets these when it passes or stores sockets.",
-    "WEFT_SUPERVISOR_PID WEFT_SUPERVISOR_SOCKETS WEFT_SUPERVISOR_ROWS WEFT_IS_SUCCESSOR _WEFT_COMPLETE": (
-        "Weft sets these itself, for its sidecar, for a hot restart and for completion."
-    ),
+    "WEFT_IS_SUCCESSOR _WEFT_COMPLETE": ("Weft sets these itself, for a hot restart and for completion."),
     "CC CFLAGS": "The compiler of the sidecar's hot path, and its flags.",
     "WEFT_BUILD_CACHE": "A directory that keeps compiled modules between builds.",
 }

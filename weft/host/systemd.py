@@ -1,18 +1,26 @@
 """Notifies the service manager, if there is one, by the protocol of sd_notify(3)."""
 
-import asyncio
 import contextlib
 import os
 import re
 import socket
 from collections.abc import Mapping, Sequence
+from functools import cache
+from typing import TYPE_CHECKING
 
-from ..kernel.blocking import Threads
+if TYPE_CHECKING:
+    from ..kernel.blocking import Threads
 
 FIRST_PASSED = 3  # SD_LISTEN_FDS_START
 SEND_S = 30.0  # how long a message waits for a busy manager
 
-_late = Threads(1)  # sends those messages, in order
+
+@cache
+def _late() -> Threads:
+    """Sends those messages, in order. It is loaded on demand, because a runner must stay small."""
+    from ..kernel.blocking import Threads
+
+    return Threads(1)
 
 
 def notify(*lines: str, descriptors: Sequence[int] = ()) -> None:
@@ -24,8 +32,9 @@ def notify(*lines: str, descriptors: Sequence[int] = ()) -> None:
     if not address.startswith(("/", "@")):
         return
     message = "\n".join(lines).encode()
-    if _late.is_busy or not _send(address, message, descriptors, 0.0):
-        _late.submit(_send_late, address, message, list(map(os.dup, descriptors)))
+    is_behind = _late.cache_info().currsize and _late().is_busy
+    if is_behind or not _send(address, message, descriptors, 0.0):
+        _late().submit(_send_late, address, message, list(map(os.dup, descriptors)))
 
 
 def _send_late(address: str, message: bytes, copies: Sequence[int]) -> None:
@@ -86,6 +95,8 @@ def watchdog_s() -> float:
 
 async def feed_watchdog() -> None:
     """Pings the watchdog, if one is set. The manager then restarts a process whose event loop hangs."""
+    import asyncio
+
     if interval_s := watchdog_s():
         while True:
             notify("WATCHDOG=1")

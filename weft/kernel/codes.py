@@ -52,7 +52,6 @@ class Code(StrEnum):
     CREDENTIAL_SUSPENDED = "credential_suspended"
 
     # Why a process has exited.
-    CHILD_FAILED = "child_failed"  # the child process has printed the reason itself
     FILE_EXPOSED = "file_exposed"  # path
     INVALID_FLAG = "invalid_flag"
     JOIN_TOKEN_NEEDED = "join_token_needed"

@@ -1,7 +1,6 @@
-"""How a sidecar reports to its supervisor: the reasons in `/ready`, and a marker file while it is healthy."""
+"""The fields of a sidecar's `/ready`."""
 
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from ..kernel import codes
@@ -23,9 +22,3 @@ def not_ready_fields(reason: str) -> dict[str, str]:
 
 def not_ready_code(page: Mapping[str, Any]) -> Code:
     return codes.parse(page.get("code")).code
-
-
-def healthy_marker(ready_file: Path) -> Path:
-    """The file that exists while the sidecar is ready and connected to a server. It saves the supervisor from
-    asking `/ready`."""
-    return ready_file.with_name("well")

@@ -9,9 +9,7 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-VARIABLE = "WEFT_SUPERVISOR_ROWS"  # the abstract address at which the supervisor listens, without its NUL
 LISTENER_HOST = "0.0.0.0"
-LINE_BYTES_MAX = 16 * 1024 * 1024
 UNLIKE_ANY = 0  # the likeness of a row for which no instance may stand in
 
 
@@ -36,20 +34,12 @@ class Rows(NamedTuple):
     listener_ports: tuple[int, ...] = ()
     by_host: Mapping[str, Row] = {}
 
-    def changes_since(self, old: Rows) -> dict[str, Any]:
-        """Returns the JSON with which `changed` turns `old` into these rows."""
-        return {
-            "version": self.version,
-            "listener_ports": self.listener_ports,
-            "set": {host: list(row) for host, row in self.by_host.items() if old.by_host.get(host) != row},
-            "removed": list(old.by_host.keys() - self.by_host.keys()),
-        }
-
-    def changed(self, changes: Mapping[str, Any]) -> Rows:
-        by_host = {**self.by_host, **{host: Row.from_json(row) for host, row in changes["set"].items()}}
-        for host in changes["removed"]:
-            del by_host[host]
-        return Rows(changes["version"], tuple(changes["listener_ports"]), by_host)
+    @classmethod
+    def from_json(cls, fields: list[Any]) -> Rows:
+        version, listener_ports, by_host = fields
+        return cls(
+            version, tuple(listener_ports), {host: Row.from_json(row) for host, row in by_host.items()}
+        )
 
 
 NO_ROWS = Rows()

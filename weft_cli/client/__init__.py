@@ -1,1 +1,1 @@
-"""The blocking client of the HTTP API, with saved logins and name look-ups. Begin with `api.py`."""
+"""What commands ask of the HTTP API, with their options for it. Begin with `api_options.py`."""

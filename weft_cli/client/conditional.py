@@ -3,9 +3,8 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from weft.api_client.client import ApiError
 from weft.kernel.codes import Code
-
-from .api import ApiError
 
 ATTEMPTS_MAX = 3
 

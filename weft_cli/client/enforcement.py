@@ -10,12 +10,12 @@ from typing import Any, NamedTuple, cast
 import click
 
 from weft.answers.intentions import Enforcement
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.errors import WeftError
 from weft.protocol.access_kinds import guarded_service
 
 from ..views.output import say
 from ..views.progress import working
-from .api import ApiClient, ApiError
 
 REQUIRED_WAIT_S = 10.0  # a proxy that changes its server is back by then
 PAUSE_S = 0.25

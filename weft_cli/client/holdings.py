@@ -5,8 +5,7 @@ from typing import NamedTuple
 import click
 
 from weft.answers.acl import HeldToken, Holdings, NamedPerson, Token
-
-from .api import ApiClient
+from weft.api_client.client import ApiClient
 
 PATH = "/v1/acl/holdings"
 

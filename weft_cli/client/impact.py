@@ -7,11 +7,11 @@ from typing import Any
 import click
 import orjson
 
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.codes import Code
 from weft.protocol.warning_header import WARNINGS
 
 from ..views.output import say
-from .api import ApiClient, ApiError
 
 yes_option = click.option(
     "--yes", is_flag=True, help="On a terminal, do not ask before cutting anything off."

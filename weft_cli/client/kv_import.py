@@ -4,10 +4,9 @@ import base64
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import UsageError, WeftError
 from weft.kernel.text import decode_base64, parse_json
-
-from .api import ApiClient
 
 OPERATIONS_MAX = 64  # per transaction; servers of every version accept this many
 BATCH_BYTES_MAX = 256 * 1024  # a batch must still fit a request body after base64

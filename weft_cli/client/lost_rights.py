@@ -3,9 +3,8 @@
 from collections.abc import Iterable, Iterator
 
 from weft.answers import Json
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import WeftError
-
-from .api import ApiClient
 
 _LINKS = ("Policies", "Roles", "ServiceIdentities")
 

@@ -4,9 +4,8 @@ from collections.abc import Iterable
 
 import orjson
 
+from weft.api_client.client import ApiClient
 from weft.protocol.warning_header import WARNINGS
-
-from .api import ApiClient
 
 
 def set_maintenance(api: ApiClient, ids: Iterable[str], *, enable: bool, reason: str) -> str:

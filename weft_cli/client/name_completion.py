@@ -6,7 +6,7 @@ import click
 
 from weft.kernel.errors import WeftError
 
-from .api import from_environment
+from .api_options import from_environment
 
 TIMEOUT_S = 1.0  # short, because a person waits at the prompt
 

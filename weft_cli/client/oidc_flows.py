@@ -9,10 +9,10 @@ from typing import Any
 from urllib.parse import parse_qs
 
 from weft.answers.acl import OidcAuthUrl, OidcDeviceGrant, OidcMethod, Token
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.errors import Unavailable, WeftError
 
 from ..views.output import say
-from .api import ApiClient, ApiError
 from .browser import open_in_browser
 from .oidc_listener import listen_for_callback
 

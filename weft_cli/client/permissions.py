@@ -3,12 +3,12 @@
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from weft.api_client.client import ApiClient, ApiError
+from weft.api_client.local_secret import is_listed
 from weft.kernel.errors import WeftError
 from weft.protocol.machines import LOCAL_PREFIX
 
 from ..views.output import say
-from .api import ApiClient, ApiError
-from .local_secret import is_listed
 
 if TYPE_CHECKING:
     from weft.answers.acl import Authorization

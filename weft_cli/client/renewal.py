@@ -8,10 +8,10 @@ from urllib.parse import quote
 from weft.answers import Json
 from weft.answers.config import AcmeEntry, Renewal, SiteCertificate
 from weft.answers.traffic import Proxies
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import Unavailable
 
 from ..views.progress import working
-from .api import ApiClient
 
 if TYPE_CHECKING:
     from weft.answers.catalog import CatalogService

@@ -2,9 +2,8 @@
 
 from typing import TYPE_CHECKING
 
+from weft.api_client.client import ApiClient, ApiError
 from weft.protocol.peers import format_source
-
-from .api import ApiClient, ApiError
 
 if TYPE_CHECKING:
     from weft.answers.catalog import Service

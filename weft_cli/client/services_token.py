@@ -3,10 +3,9 @@
 from collections.abc import Iterable
 
 from weft.answers.acl import Policy, Token
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.codes import Code
 from weft.protocol.server_tokens import ANY_SERVICE, MADE_BY_INIT, MADE_BY_SHARE_DIR
-
-from .api import ApiClient, ApiError
 
 
 def is_services_token(token: Token, policies: Iterable[Policy]) -> bool:

@@ -4,10 +4,10 @@ import time
 from collections.abc import Callable, Collection
 
 from weft.answers.acl import RoleSharing
+from weft.api_client.client import ApiClient
 from weft.protocol.peers import HOLDING_PEERS
 
 from ..views.output import say
-from .api import ApiClient
 from .enforcement import warn_unenforced
 
 CONFIRM_S = 5.0  # a connected peer needs a round trip, and one that reconnects a second more

@@ -2,12 +2,12 @@
 
 from collections.abc import Iterable
 
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import WeftError
 from weft.protocol.peers import split_qualified
 from weft.protocol.similar_names import similar_name
 
 from ..views.output import say
-from .api import ApiClient
 
 LOOKUP_TIMEOUT_S = 2.0
 SIDECAR = "-sidecar-proxy"

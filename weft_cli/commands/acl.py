@@ -6,8 +6,9 @@ import click
 from click.decorators import FC
 
 from weft.answers.acl import HeldToken, Holdings, Policy, Token
+from weft.api_client.client import ApiClient, errors_in_file
 
-from ..client.api import ApiClient, api_list_options, api_options, errors_in_file
+from ..client.api_options import api_list_options, api_options
 from ..client.enforcement import Loss, confirm_enforced, enforced_option
 from ..client.holdings import (
     Holder,

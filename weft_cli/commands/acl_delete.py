@@ -6,9 +6,9 @@ from typing import Any
 import click
 
 from weft.answers.acl import HeldToken, Holdings
+from weft.api_client.client import ApiClient, TooOld
 from weft.protocol import holders
 
-from ..client.api import ApiClient, TooOld
 from ..client.enforcement import Loss, confirm_enforced
 from ..client.holdings import Holder
 from ..client.shared_roles import affected_peers, confirm_revocation

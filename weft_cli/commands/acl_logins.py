@@ -8,9 +8,10 @@ import orjson
 
 from weft.answers import Json
 from weft.answers.acl import AuthMethod, BindingRule, Grants, Link, Role
+from weft.api_client.client import ApiClient
 from weft.kernel.text import parse_json
 
-from ..client.api import ApiClient, api_options
+from ..client.api_options import api_options
 from ..client.enforcement import Loss, confirm_enforced, enforced_option
 from ..client.shared_roles import affected_peers, confirm_revocation
 from ..options.basic import description_option, read_text_or_stdin

@@ -5,8 +5,9 @@ from collections.abc import Iterable
 import click
 
 from weft.answers.acl import Role, RoleSharing
+from weft.api_client.client import ApiClient
 
-from ..client.api import ApiClient, api_options
+from ..client.api_options import api_options
 from ..client.enforcement import Loss, confirm_enforced, enforced_option
 from ..client.shared_roles import await_peers, confirm_revocation, peer_statuses, unconfirmed_peers
 from ..views.output import say, show, show_result, takes_format

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 import click
 
 from weft.answers.acl import HeldToken, Holdings, NamedPerson
+from weft.api_client import cluster_store
+from weft.api_client.client import ApiClient, ApiError, TooOld
 from weft.kernel.codes import Code
 from weft.kernel.errors import WeftError
 from weft.protocol import holders
 
-from ..client import cluster_store
-from ..client.api import ApiClient, ApiError, TooOld
 from ..client.enforcement import Loss, confirm_enforced
 from ..client.holdings import Holder, fetch_holdings, require_one_issuer
 from ..client.shared_roles import affected_peers, unconfirmed_peers

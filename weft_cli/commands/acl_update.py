@@ -10,8 +10,8 @@ from click.decorators import FC
 
 from weft.answers import Json
 from weft.answers.acl import BindingRule, Policy, Role
+from weft.api_client.client import ApiClient, ApiError
 
-from ..client.api import ApiClient, ApiError
 from ..client.conditional import if_unchanged
 from ..client.enforcement import Loss, confirm_enforced, warn_unenforced
 from ..client.impact import write_after_warning

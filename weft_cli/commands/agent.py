@@ -203,7 +203,7 @@ def command(**params: Any) -> None:
     from registry.processes.agent import AgentProcess
     from weft.telemetry import logs
 
-    from ..supervisor.daemon import serve
+    from ..daemon import serve
 
     settings = build_settings(params)
     logs.configure(params["log_level"])

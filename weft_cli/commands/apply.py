@@ -8,12 +8,13 @@ from typing import Any
 import click
 
 from weft.answers.config import Applied, Change, ChangeWatch
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.durations import format_duration
 from weft.kernel.errors import Unavailable
 from weft.protocol.change_limits import WATCH_S_MAX, WATCH_S_MIN
 from weft.protocol.change_risks import Risk, apply_error
 
-from ..client.api import ApiClient, ApiError, multi_cluster_options
+from ..client.api_options import multi_cluster_options
 from ..client.enforcement import confirm_enforced, enforced_option, loss_by_entries
 from ..folders.planning import Folder
 from ..folders.rollout import Progress, roll_out

@@ -7,11 +7,12 @@ from typing import TYPE_CHECKING
 
 import click
 
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from weft.kernel.escape import printable
 from weft.kernel.timestamps import rfc3339
 
-from ..client.api import ApiClient, ApiError, lazy_api_options
+from ..client.api_options import lazy_api_options
 from ..doctor.finding import format_names
 from ..views.output import say, show_result, takes_format
 from ..views.progress import working

@@ -5,9 +5,10 @@ import time
 import click
 
 from weft.answers.operator import CaChange, CaConfiguration, CaRequest, Roots
+from weft.api_client.client import ApiClient
 from weft.kernel.escape import printable
 
-from ..client.api import ApiClient, api_options
+from ..client.api_options import api_options
 from ..client.impact import write_after_warning, yes_option
 from ..options.basic import input_label, read_file_or_stdin
 from ..views.output import show, show_result, takes_format

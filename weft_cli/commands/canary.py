@@ -10,11 +10,12 @@ import click
 
 from weft.answers import Json
 from weft.answers.traffic import CanaryEntry, CanaryEvent, Graph, ListedCanary
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.durations import format_duration, parse_duration_s
 from weft.kernel.errors import Unavailable, WeftError
 
 from ..client import name_completion
-from ..client.api import ApiClient, ApiError, api_options
+from ..client.api_options import api_options
 from ..client.conditional import if_unchanged, repeat_if_changed
 from ..client.suggestions import LOOKUP_TIMEOUT_S, warn_unknown_services
 from ..options.aliases import command_alias, flag_alias

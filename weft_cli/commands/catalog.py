@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from weft.answers.traffic import InstanceTraffic, ServiceTraffic
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.addresses import join_host_port
 from weft.kernel.clock import utc_now
 from weft.kernel.durations import format_duration
@@ -12,7 +13,7 @@ from weft.kernel.errors import WeftError
 from weft.protocol.peers import split_qualified
 
 from ..client import name_completion
-from ..client.api import ApiClient, ApiError, api_options
+from ..client.api_options import api_options
 from ..views.failing_checks import failure_lines, last_passed, with_latest_output
 from ..views.figures import failure_rate, format_percent
 from ..views.output import say, show, takes_format

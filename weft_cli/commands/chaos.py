@@ -10,13 +10,14 @@ import click
 import orjson
 
 from weft.answers.traffic import Experiment, Graph, Stopped
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import WeftError
 from weft.kernel.grpc_status import STATUSES
 from weft.protocol.stop_conditions import QUIET_SPAN_S, REQUESTS_MIN
 from weft.protocol.warning_header import WARNINGS
 
 from ..client import name_completion
-from ..client.api import ApiClient, api_options
+from ..client.api_options import api_options
 from ..client.suggestions import LOOKUP_TIMEOUT_S, warn_unknown_services
 from ..options.aliases import command_alias
 from ..options.basic import GroupedCommand, parse_pair, percent

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import click
 
+from weft.api_client import cluster_store
+from weft.api_client.client import ApiClient
 from weft.kernel.files import read_certificates, read_token
 
-from ..client import cluster_store
-from ..client.api import ApiClient
 from ..views.output import report, show, takes_format
 
 _FILE = click.Path(path_type=Path)

@@ -4,10 +4,11 @@ from typing import Any
 
 import click
 
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, UsageError
 
-from ..client.api import ApiClient, ApiError, api_options
+from ..client.api_options import api_options
 from ..client.enforcement import confirm_enforced, enforced_option, loss_by_entries
 from ..doctor.dead_ends import warn_of_dead_ends
 from ..folders.files import entry_key

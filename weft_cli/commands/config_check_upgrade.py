@@ -7,9 +7,10 @@ from collections.abc import Callable, Iterator
 
 import click
 
+from weft.api_client.client import ApiClient, ApiError
 from weft.protocol.releases import THIS_RELEASE
 
-from ..client.api import ApiClient, ApiError, api_options
+from ..client.api_options import api_options
 from ..upgrade_checks import versions
 from ..upgrade_checks.finding import Finding
 from ..views.output import say, show_json, takes_format

@@ -5,10 +5,11 @@ from pathlib import Path
 import click
 
 from weft.answers.config import Change, Undone
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import WeftError
 from weft.protocol.change_limits import KEY_KEPT_DAYS
 
-from ..client.api import ApiClient, api_options
+from ..client.api_options import api_options
 from ..client.enforcement import Loss, confirm_enforced, enforced_option, loss_by_entries
 from ..folders.files import write_folder
 from ..options.changes import force_option, note_option, note_query

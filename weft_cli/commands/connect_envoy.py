@@ -11,14 +11,15 @@ from typing import TYPE_CHECKING, Any
 import click
 import orjson
 
+from weft.api_client import local_secret
+from weft.api_client.client import ApiClient, ApiError
 from weft.host.linux import memfd_create
 from weft.kernel.addresses import bracket_host
 from weft.kernel.errors import ConfigError, EnvironmentProblem
 from weft.kernel.files import read_certificates
 from weft.protocol.node_names import to_node_name
 
-from ..client import local_secret
-from ..client.api import ApiClient, ApiError, api_options
+from ..client.api_options import api_options
 from ..client.permissions import warn_if_management_token
 from ..options.connect import (
     GoFlagsCommand,

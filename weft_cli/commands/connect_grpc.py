@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from weft.api_client import local_secret
+from weft.api_client.client import TOKEN_VARIABLES, ApiClient
 from weft.kernel.addresses import join_host_port
 
-from ..client import local_secret
-from ..client.api import TOKEN_VARIABLES, ApiClient, api_options
+from ..client.api_options import api_options
 from ..options.connect import GoFlagsCommand, Sidecar, find_sidecar, grpc_address_option, xds_address
 from ..views.output import say
 
@@ -93,8 +94,6 @@ async def _run_application(directory: GrpcDirectory, program: Sequence[str]) -> 
     from registry.ads.bootstrap import grpc_environment
     from weft.host import systemd
 
-    from ..supervisor.application import FORWARDED, Application, Program
-
     await directory.ready.wait()
     variables = grpc_environment(directory.bootstrap, os.environ)
     systemd.notify("READY=1")
@@ -107,12 +106,31 @@ async def _run_application(directory: GrpcDirectory, program: Sequence[str]) -> 
         await stop.wait()
         return
     inherited = {name: value for name, value in os.environ.items() if name not in TOKEN_VARIABLES}
-    application = Application(Program(tuple(program), inherited | variables))
+    raise click.exceptions.Exit(await _run_program(program, inherited | variables))
+
+
+async def _run_program(command: Sequence[str], environment: dict[str, str]) -> int:
+    import structlog
+
+    from weft_instance.runner import process_tree
+    from weft_instance.runner.application import FORWARDED, Application, Program
+
+    loop = asyncio.get_running_loop()
+    process_tree.adopt_orphans()
+    application = Application(Program(command, environment), structlog.get_logger(__name__))
     for forwarded in (signal.SIGINT, signal.SIGTERM, *FORWARDED):
         loop.add_signal_handler(forwarded, application.forward_signal, forwarded)
     application.start(is_job=True)
+    for number, handler in application.handlers.items():
+        loop.add_signal_handler(number, handler)
+    loop.add_signal_handler(signal.SIGCHLD, (has_news := asyncio.Event()).set)
     try:
-        code = await application.wait_for_exit()
+        while True:
+            application.reap()
+            if application.exit_code is not None:
+                return application.exit_code
+            await has_news.wait()
+            has_news.clear()
     finally:
-        await application.stop()
-    raise click.exceptions.Exit(code)
+        for pause_s in application.stop():
+            await asyncio.sleep(pause_s)

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import click
 
+from weft.api_client.client import ADDRESS_VARIABLES, CLUSTER_VARIABLE, ApiClient
 from weft.kernel.errors import WeftError
 
-from ..client.api import ADDRESS_VARIABLES, CLUSTER_VARIABLE, ApiClient
 from ..program import root
 from ..views.output import say
 from . import consul_wrapper

@@ -8,8 +8,9 @@ import click
 
 from weft import __version__
 from weft.answers.acl import Policy, Role
+from weft.api_client.client import ApiClient, ApiError
 
-from ..client.api import ApiClient, ApiError, api_options
+from ..client.api_options import api_options
 from ..options.basic import description_option
 from ..views.output import say, show, show_json, show_text, takes_format, warn_if_acl_filtered
 from . import acl, acl_logins, kv, services

@@ -6,11 +6,12 @@ from pathlib import Path
 
 import click
 
+from weft.api_client.client import ApiClient
 from weft.host.disk import check_room
 from weft.kernel.errors import Unavailable
 from weft.kernel.files import atomic_write
 
-from ..client.api import ApiClient, api_options
+from ..client.api_options import api_options
 from ..options.aliases import flag_alias
 from ..options.basic import seconds_between
 from ..views.output import say, show_result, takes_format

@@ -203,7 +203,7 @@ def command(
     from registry.processes.settings import AclSettings, ServerSettings
     from weft.telemetry import logs
 
-    from ..supervisor.daemon import serve
+    from ..daemon import serve
 
     if management_token_file and not acl:
         raise ConfigError("--management-token-file requires --acl; without it, access control is off")

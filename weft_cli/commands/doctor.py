@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from weft.api_client.client import ROOT_VARIABLES, TOKEN_FILE_VARIABLES, ApiClient
 from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, EnvironmentProblem
 
-from ..client.api import ROOT_VARIABLES, TOKEN_FILE_VARIABLES, ApiClient, api_options, is_address_given
+from ..client.api_options import api_options, is_address_given
 from ..doctor.finding import Finding, Step, note, problem, require_complete
 from ..views.output import show_result, takes_format
 from ..views.progress import working
@@ -20,7 +21,7 @@ from ..views.progress import working
 if TYPE_CHECKING:
     from ..doctor.machine import Machine
 
-OUR_NAMES = ("weft", "weft_cli", "registry", "sidecar", "ca")
+OUR_NAMES = ("weft", "weft_cli", "weft_instance", "registry", "sidecar", "ca")
 """Weft's top-level packages. If another distribution uses one of these names, pip silently overwrites it."""
 
 LOOPBACK = (

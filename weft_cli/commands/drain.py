@@ -8,18 +8,20 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from weft.api_client import local_secret
+from weft.api_client.client import ApiClient
 from weft.kernel.codes import Code
 from weft.kernel.errors import EnvironmentProblem
 from weft.protocol.check_outputs import code_of_check
 from weft.protocol.supervised import DRAIN_REASON
+from weft_instance.supervisor.instance import is_supervised
 
-from ..client import local_secret, name_completion
-from ..client.api import ApiClient, api_options
+from ..client import name_completion
+from ..client.api_options import api_options
 from ..client.maintenance import set_maintenance
 from ..client.rows import instance_and_sidecar_ids
 from ..options.aliases import flag_alias
 from ..options.basic import seconds_between
-from ..supervisor.instance import is_supervised
 from ..views.output import say, show_result, takes_format
 
 if TYPE_CHECKING:

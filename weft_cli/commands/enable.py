@@ -10,19 +10,20 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
+from weft.api_client.client import ApiClient, ApiError, is_local
+from weft.api_client.dev_mesh import is_dev_mesh
 from weft.host.listening import listeners
 from weft.host.own_address import address_family
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 
-from ..client.api import ApiClient, ApiError, is_local, lazy_api_options, reject_cluster_flag
-from ..client.dev_mesh import is_dev_mesh
+from ..client.api_options import lazy_api_options, reject_cluster_flag
 from ..client.permissions import may_run
 from ..options.basic import GroupedCommand, parse_unit_name, require_single_word
 from ..options.checks import check_options, meta_option, ports_option, public_port_option
 from ..options.discovery import discovery_address, discovery_options
+from ..options.instance import build_checks, build_instance, parse_upstream
 from ..options.metrics import metrics_options, metrics_variables
 from ..options.redirect import validate_service_name
-from ..supervisor.options import build_checks, build_instance, parse_upstream
 from ..units import application, records, service_token, systemd
 from ..units.settings_files import parse_env_file, with_variables
 from ..units.state import state_of
@@ -33,7 +34,7 @@ from .join import require_member
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ..supervisor.instance import Instance, Upstream
+    from weft_instance.supervisor.instance import Instance, Upstream
 
 
 DYNAMIC_IDS = range(61184, 65520)  # of DynamicUser=, in systemd.exec(5)
@@ -189,7 +190,7 @@ def _apply(api: ApiClient, key: str, instance: Instance, variables: dict[str, st
     A running sidecar is updated in place if possible, and otherwise restarted. Returns whether anything
     changed. If the start fails, rolls back and raises EnvironmentProblem.
     """
-    from ..supervisor.updates import Update, UpdateOutcome, send
+    from weft_instance.supervisor.updates import Update, UpdateOutcome, send
 
     outcome = None
     environment, token = systemd.sidecar_files(key)
@@ -221,7 +222,8 @@ def _set_application(key: str, unit: str | None) -> bool:
 
     Returns whether anything changed.
     """
-    from ..supervisor.updates import Request, Step, ask
+    from weft_instance.runner.steps import Step
+    from weft_instance.supervisor.updates import Request, ask
 
     if unit:
         if warning := application.warning(unit):
@@ -248,10 +250,10 @@ def _require_registry(api: ApiClient) -> None:
 
 def _require_loopback(api: ApiClient, key: str, ports: set[int]) -> None:
     """Raises EnvironmentProblem if the application listens beyond loopback on one of `ports`."""
-    from ..redirect.machine import owner_of
-    from ..supervisor import exposure
-    from ..supervisor.application_check import exposed_addresses
-    from ..supervisor.plaintext_ports import ALL_ADDRESSES
+    from weft_instance.redirect.machine import owner_of
+    from weft_instance.supervisor import exposure
+    from weft_instance.supervisor.application_check import exposed_addresses
+    from weft_instance.supervisor.plaintext_ports import ALL_ADDRESSES
 
     # The running sidecar may have the same port at the machine's address, as in permissive mode.
     sidecar_uid = owner_of(SIDECAR_RUNTIME / key)
@@ -295,7 +297,7 @@ def _validate_env_file(path: Path, text: str) -> None:
 
 def _require_free_ports(upstreams: tuple[Upstream, ...], key: str, old: str) -> None:
     """Raises EnvironmentProblem if an upstream port is taken. Skips ports that the running sidecar holds."""
-    from ..redirect.machine import listener_uid, owner_of
+    from weft_instance.redirect.machine import listener_uid, owner_of
 
     held = set()
     for text in old.split():

@@ -6,13 +6,13 @@ An instance that stops in maintenance stays registered. So whatever ends its rec
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from weft.api_client import local_secret
+from weft.api_client.client import ADDRESS_DEFAULT, ApiClient
+from weft.api_client.instances import remove_instance
 from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft.protocol.supervised import DRAIN_REASON
+from weft_instance.supervisor.instance import Instance, Registration, maintenance_reasons
 
-from ..client import local_secret
-from ..client.api import ADDRESS_DEFAULT, ApiClient
-from ..client.instances import remove_instance
-from ..supervisor.instance import Instance, Registration, maintenance_reasons
 from ..units import systemd
 from ..units.records import Record
 from ..views.output import say

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from weft.answers.traffic import Graph, Proxies, ProxyConfiguration, ServiceTraffic, Unreachable
+from weft.api_client.client import ApiClient, ApiError
 
 from ..client import name_completion
-from ..client.api import ApiClient, ApiError, api_options
+from ..client.api_options import api_options
 from ..doctor.checks import check_unreachable
 from ..options.basic import parse_pair
 from ..views.output import say, show_json, takes_format

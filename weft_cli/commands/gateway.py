@@ -6,22 +6,22 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from weft.api_client import local_secret
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import EnvironmentProblem, UsageError
 from weft.protocol.machines import gateway_entry
 
-from ..client import local_secret
-from ..client.api import ApiClient, api_options
+from ..client.api_options import api_options
 from ..options.basic import GroupedCommand, host_option, seconds_between
 from ..options.checks import port_option
+from ..options.instance import supervise
 from ..options.redirect import validate_service_name
 from ..options.sidecar import linger_option, sidecar_options
-from ..supervisor.options import supervise
 from ..views.output import show_result, takes_format
 
 if TYPE_CHECKING:
     from weft.answers.acl import Policy, Token
-
-    from ..supervisor.gateway_instance import Gateway
+    from weft_instance.supervisor.gateway_instance import Gateway
 
 INSIDE_PORT = 8443
 OUTSIDE_PORT = 8444
@@ -83,7 +83,7 @@ def _gateway_command(function: Callable[..., Any]) -> click.Command:
 
 def _serve(api: ApiClient, gateway: Gateway, params: dict[str, Any]) -> int:
     api = local_secret.for_entry(api, gateway_entry(gateway.kind, gateway.service))
-    return supervise(api, gateway, (), params)
+    return supervise(api, gateway, params)
 
 
 @_gateway_command
@@ -107,7 +107,7 @@ def mesh(api: ApiClient, wan_address: str, wan_bind: str, **params: Any) -> int:
     The gateway routes by SNI and never decrypts. Its inside (LAN) listener forwards only to peers. Its
     outside (WAN) listener forwards only to instances of exported services.
     """
-    from ..supervisor.gateway_instance import build_gateway, with_wan_listener
+    from weft_instance.supervisor.gateway_instance import build_gateway, with_wan_listener
 
     gateway = build_gateway(api, "mesh-gateway", params)
     gateway = with_wan_listener(gateway, wan_address, wan_bind, OUTSIDE_PORT)
@@ -123,7 +123,7 @@ def ingress(api: ApiClient, is_api: bool, **params: Any) -> int:
     The ingress-gateway entry with the gateway's name sets listeners, hosts and certificates. The gateway
     calls services under its own name, so intentions must allow that name.
     """
-    from ..supervisor.gateway_instance import build_gateway
+    from weft_instance.supervisor.gateway_instance import build_gateway
 
     kind = "api-gateway" if is_api else "ingress-gateway"
     return _serve(api, build_gateway(api, kind, params), params)
@@ -138,7 +138,7 @@ def egress(api: ApiClient, **params: Any) -> int:
     The terminating-gateway entry with the gateway's name lists the services, each with its CA and server
     name. The gateway applies each service's intentions.
     """
-    from ..supervisor.gateway_instance import build_gateway
+    from weft_instance.supervisor.gateway_instance import build_gateway
 
     return _serve(api, build_gateway(api, "terminating-gateway", params), params)
 

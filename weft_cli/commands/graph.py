@@ -7,11 +7,12 @@ from typing import Any
 import click
 
 from weft.answers.traffic import Picture
+from weft.api_client.client import ApiClient, TooOld
 from weft.kernel.clock import utc_now
 from weft.kernel.durations import InvalidDuration
 
 from ..client import name_completion
-from ..client.api import ApiClient, TooOld, api_options
+from ..client.api_options import api_options
 from ..client.suggestions import warn_unknown_services
 from ..options.times import to_rfc3339
 from ..views.figures import ShownGraph

@@ -9,12 +9,13 @@ import click
 
 from weft.answers import Json
 from weft.answers.intentions import Intention, IntentionCheck
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.errors import Unavailable
 from weft.protocol.peers import format_source, qualified, split_qualified, split_source
 from weft.protocol.ports import ANY_PORT, is_port_name, split_port
 
 from ..client import name_completion
-from ..client.api import ApiClient, ApiError, api_options
+from ..client.api_options import api_options
 from ..client.conditional import if_unchanged, repeat_if_changed
 from ..client.enforcement import Loss, confirm_enforced, enforced_option
 from ..client.rows import intention_source

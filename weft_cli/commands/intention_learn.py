@@ -6,9 +6,10 @@ from shlex import quote
 import click
 
 from weft.answers.intentions import Intention, LearnedIntentions, Pair
+from weft.api_client.client import ApiClient, TooOld
 
 from ..client import name_completion
-from ..client.api import ApiClient, TooOld, api_options
+from ..client.api_options import api_options
 from ..client.conditional import if_unchanged
 from ..client.rows import intention_source
 from ..client.suggestions import warn_unknown_services

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 import click
 
 from weft.answers.intentions import RemainingAccess
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import WeftError
 from weft.protocol.peers import split_source
 
-from ..client.api import ApiClient
 from ..client.enforcement import warn_unenforced
 from ..views.output import say
 

@@ -8,10 +8,10 @@ from typing import Any
 
 import click
 
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable, WeftError
 from weft.protocol.node_names import to_node_name
 
-from ..client.api import ApiClient
 from ..options.aliases import flag_alias
 from ..options.basic import require_single_word, validate_name
 from ..options.servers import parse_server_address

@@ -5,9 +5,10 @@ from contextlib import suppress
 import click
 
 from weft.answers.operator import JoinToken, Machine
+from weft.api_client.client import ApiClient, TooOld
 from weft.kernel.errors import WeftError
 
-from ..client.api import ApiClient, TooOld, api_options
+from ..client.api_options import api_options
 from ..options.basic import description_option
 from ..options.machine_list import gateway_option, parse_entries
 from ..views.output import say, show, show_result, takes_format

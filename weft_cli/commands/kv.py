@@ -6,11 +6,12 @@ from typing import Any
 
 import click
 
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.errors import ConfigError, UsageError, WeftError
 from weft.kernel.text import decode, decode_base64
 
 from ..client import kv_import
-from ..client.api import ApiClient, ApiError, api_options
+from ..client.api_options import api_options
 from ..options.aliases import command_alias
 from ..options.basic import input_label, read_file_or_stdin
 from ..options.changes import cas_query, modify_index_option

@@ -7,11 +7,12 @@ from pathlib import Path
 
 import click
 
+from weft.api_client import local_secret
+from weft.api_client.client import ApiClient, is_local
 from weft.kernel.errors import WeftError
+from weft_instance.redirect import nft
 
-from ..client import local_secret
-from ..client.api import ApiClient, is_local, lazy_api_options, reject_cluster_flag
-from ..redirect import nft
+from ..client.api_options import lazy_api_options, reject_cluster_flag
 from ..units import application, records, redirects, systemd
 from ..units.state import weft_units
 from ..views.output import report, say, takes_format

@@ -7,12 +7,12 @@ import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from weft.api_client.client import ApiClient, ApiError
 from weft.host.linux import memfd_create
 from weft.kernel.errors import Unavailable, WeftError
 from weft.protocol.node_names import default_node_name
+from weft_instance.supervisor.gateway_instance import local_ip
 
-from ..client.api import ApiClient, ApiError
-from ..supervisor.gateway_instance import local_ip
 from ..units import systemd
 from .join import AGENT, SETTINGS_FILE
 

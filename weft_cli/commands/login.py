@@ -6,12 +6,14 @@ from pathlib import Path
 import click
 
 from weft.answers.acl import Token
+from weft.api_client import cluster_store, login_store
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.addresses import split_host_port
 from weft.kernel.errors import ConfigError
 from weft.kernel.text import parse_token_text
 
-from ..client import cluster_store, login_store, oidc_flows
-from ..client.api import ApiClient, ApiError, api_options, token_variable
+from ..client import oidc_flows
+from ..client.api_options import api_options, token_variable
 from ..client.browser import find_browser
 from ..options.basic import HostPort, parse_pair, read_text_or_stdin
 from ..views.output import say, show_result, takes_format

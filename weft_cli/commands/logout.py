@@ -2,10 +2,11 @@
 
 import click
 
+from weft.api_client import login_store
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.codes import Code
 
-from ..client import login_store
-from ..client.api import ApiClient, ApiError, api_options
+from ..client.api_options import api_options
 from ..views.output import say, show_result, takes_format
 
 

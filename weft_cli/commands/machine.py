@@ -9,12 +9,13 @@ from pathlib import Path
 import click
 
 from weft.answers.operator import Machine, MachineChange
+from weft.api_client import local_secret
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import ConfigError, EnvironmentProblem
 from weft.kernel.files import atomic_write, read_bounded
 from weft.protocol.node_names import find_node
 
-from ..client import local_secret
-from ..client.api import ApiClient, api_options, reject_cluster_flag
+from ..client.api_options import api_options, reject_cluster_flag
 from ..client.enforcement import Loss, confirm_enforced, enforced_option
 from ..options.machine_list import gateway_option, parse_entries
 from ..views.output import report, say, show, show_result, takes_format
@@ -133,7 +134,7 @@ def token(
       weft machine token orders --user deploy
       weft machine token --gateway mesh --out /etc/weft/gateways/mesh.token
     """
-    from ..redirect.machine import lookup_user
+    from weft_instance.redirect.machine import lookup_user
 
     entries = parse_entries([] if service is None else [service], gateways, "SERVICE")
     if len(entries) != 1:

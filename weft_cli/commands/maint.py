@@ -4,10 +4,12 @@ from typing import TYPE_CHECKING
 
 import click
 
+from weft.api_client import local_secret
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import EnvironmentProblem
 
-from ..client import local_secret, name_completion
-from ..client.api import ApiClient, api_options
+from ..client import name_completion
+from ..client.api_options import api_options
 from ..client.maintenance import set_maintenance
 from ..client.rows import instance_and_sidecar_ids
 from ..views.output import show, show_result, takes_format

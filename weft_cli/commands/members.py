@@ -4,9 +4,10 @@ from typing import Any
 
 import click
 
+from weft.api_client.client import ApiClient
 from weft.kernel.addresses import join_host_port
 
-from ..client.api import ApiClient, api_options
+from ..client.api_options import api_options
 from ..views.output import show, takes_format
 from ..views.versions import warn_of_old_versions
 

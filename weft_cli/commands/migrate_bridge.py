@@ -6,9 +6,10 @@ from typing import Any
 
 import click
 
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import UsageError
 
-from ..client.api import ApiClient, api_options
+from ..client.api_options import api_options
 from ..migrate.apply import accepts_wider
 from ..migrate.consul import connect, consul_options
 from ..migrate.registries import Registry

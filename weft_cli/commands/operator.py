@@ -6,10 +6,11 @@ from typing import Any
 import click
 
 from weft.answers.operator import Autopilot, AutopilotState, JoinedAgent, RaftConfiguration
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.codes import Code
 from weft.protocol.node_names import find_node
 
-from ..client.api import ApiClient, ApiError, api_options
+from ..client.api_options import api_options
 from ..client.enforcement import Loss, confirm_enforced, enforced_option
 from ..views.output import say, show, show_result, takes_format
 from .rotate import rotate_key, rotate_management_token

@@ -7,11 +7,12 @@ from pathlib import Path
 import click
 
 from weft.answers.peering import Peering, PeeringToken, PeeringWarnings
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.codes import Code
 from weft.kernel.durations import format_duration
 from weft.kernel.files import read_text
 
-from ..client.api import ApiClient, ApiError, api_options
+from ..client.api_options import api_options
 from ..client.conditional import if_unchanged
 from ..client.enforcement import Loss, confirm_enforced, enforced_option
 from ..client.impact import write_after_warning, yes_option

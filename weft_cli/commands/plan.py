@@ -6,9 +6,10 @@ from typing import Any
 
 import click
 
+from weft.api_client.client import ApiClient
 from weft.protocol.change_risks import apply_error
 
-from ..client.api import ApiClient, multi_cluster_options
+from ..client.api_options import multi_cluster_options
 from ..folders.planning import Folder
 from ..folders.rollout import Progress, roll_out
 from ..options.changes import folder_options, strict_options

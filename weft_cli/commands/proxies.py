@@ -3,10 +3,11 @@
 import click
 
 from weft.answers.traffic import Proxies, ProxyStatus
+from weft.api_client.client import ApiClient
 from weft.protocol.releases import is_too_old
 
 from ..client import name_completion
-from ..client.api import ApiClient, api_options
+from ..client.api_options import api_options
 from ..views.output import say, show, takes_format
 from ..views.versions import warn_of_old_versions
 

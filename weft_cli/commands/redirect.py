@@ -16,6 +16,7 @@ from weft.kernel.aio import Tasks
 from weft.kernel.errors import EnvironmentProblem
 from weft.protocol.transparent import LISTENER_PORT
 from weft.telemetry import logs
+from weft_instance.redirect import controller, machine, nft, rules
 
 from ..doctor.redirects import name_problems, redirect_states
 from ..options.basic import parse_unit_name
@@ -27,7 +28,6 @@ from ..options.redirect import (
     parse_catch_addresses,
     validate_service_name,
 )
-from ..redirect import controller, machine, nft, rules
 from ..units import redirects
 from ..units import systemd as systemd_units
 from ..views.output import report, say, show, takes_format

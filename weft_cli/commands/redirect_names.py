@@ -9,11 +9,11 @@ import click
 from weft.host.listening import listeners
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.files import read_token
+from weft_instance.redirect.machine import find_program
 
 from ..client.permissions import warn_if_management_token
 from ..options.dns import parse_aliases
 from ..options.redirect import dry_run_option
-from ..redirect.machine import find_program
 from ..units import systemd
 from ..units.redirects import NAMES_DROP_IN as DROP_IN
 from ..views.output import report, say

@@ -10,12 +10,13 @@ from pathlib import Path
 import click
 
 from weft.answers.operator import Secrets
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.codes import Code
 from weft.kernel.errors import Unavailable, WeftError
 from weft.kernel.files import atomic_write, read_token
 from weft.kernel.presence import exists
 
-from ..client.api import ApiClient, ApiError, api_options
+from ..client.api_options import api_options
 from ..client.holdings import Holder, fetch_holdings
 from ..doctor.finding import format_names
 from ..views.output import say, show_result, takes_format

@@ -9,18 +9,17 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from weft.kernel.errors import PortTaken
+from weft.api_client import local_secret
 
-from ..client import local_secret
-from ..client.api import api_options
+from ..client.api_options import api_options
 from ..options.basic import GroupedCommand, parse_timeout
+from ..options.instance import instance_options
 from ..options.metrics import metrics_options
-from ..options.redirect import build_redirect, fail_open_option
+from ..options.redirect import fail_open_option
 from ..options.sidecar import sidecar_options
-from ..supervisor.options import build_instance, instance_options, supervise
 
 if TYPE_CHECKING:
-    from ..client.api import ApiClient
+    from weft.api_client.client import ApiClient
 
 EPILOG = """
 \b
@@ -111,51 +110,26 @@ def command(api: ApiClient, service: str | None, application: tuple[str, ...], *
     If the application exits, the command stops the sidecar and exits with the application's exit code.
     Other signals, such as SIGHUP and SIGUSR1, go to the application. So does standard input.
     """
-    from ..supervisor.picked_ports import assign_ports
+    from ..options.picked_ports import assign_ports
+    from .run_launch import launch
 
     if not service:
         raise click.UsageError("missing option --service NAME")
     api = local_secret.for_entry(api, service)
     assigned = assign_ports(service, params, os.environ)
     params = assigned.params | {"variables": assigned.variables}
-    if params["redirect"]:
-        return _run_redirected(api, service, application, params)
-    if params["fail_open"]:
+    if params["fail_open"] and not params["redirect"]:
         raise click.UsageError("--fail-open requires --redirect")
-    instance = build_instance(api, service, params)
-    return supervise(api, instance, application, params, _resolve_user(params["user"]))
-
-
-def _run_redirected(
-    api: ApiClient, service: str, application: tuple[str, ...], params: dict[str, Any]
-) -> int:
-    from ..redirect import machine, nft
-    from ..redirect.controller import RedirectController
-
     user = _resolve_user(params["user"])
-    if user is None:
+    if params["redirect"] and user is None:
         raise click.UsageError("--redirect needs --user: the rules match all processes of one user")
-    while True:
-        port = params["redirect_port"] or machine.free_port(
-            {rules.port for rules in nft.list_loaded() if rules.is_held}
-        )
-        try:
-            holder = RedirectController(build_redirect(service, port, params), os.geteuid)
-            break
-        except PortTaken:  # another redirect took the port at the same time
-            if params["redirect_port"]:
-                raise
-    try:
-        instance = build_instance(api, service, params | {"redirect_port": port})
-        return supervise(api, instance, application, params, user, holder)
-    finally:
-        holder.remove()
+    return launch(api, service, application, params, user)
 
 
 def _resolve_user(name: str | None) -> pwd.struct_passwd | None:
     if not name:
         return None
-    from ..redirect.machine import lookup_user
+    from weft_instance.redirect.machine import lookup_user
 
     user = lookup_user(name)
     if os.geteuid() not in (0, user.pw_uid):

@@ -216,7 +216,7 @@ def command(**params: Any) -> None:
     from registry.processes.server import Registry
     from weft.telemetry import logs
 
-    from ..supervisor.daemon import serve
+    from ..daemon import serve
 
     params, own = with_generated_keys(params)
     settings = build_settings(params, own)

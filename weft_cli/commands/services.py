@@ -6,14 +6,16 @@ from typing import TYPE_CHECKING, Any
 import click
 import orjson
 
+from weft.api_client import local_secret
+from weft.api_client.client import ApiClient, ApiError, errors_in_file
 from weft.kernel import codes
 from weft.kernel.addresses import bracket_host
 from weft.kernel.errors import ConfigError, EnvironmentProblem, WeftError
 from weft.kernel.files import read_text
 from weft.protocol.machines import GATEWAY_KINDS, gateway_entry
 
-from ..client import local_secret, name_completion
-from ..client.api import ApiClient, ApiError, api_options, errors_in_file
+from ..client import name_completion
+from ..client.api_options import api_options
 from ..client.enforcement import (
     Loss,
     confirm_enforced,

@@ -1,27 +1,26 @@
 """`weft sidecar`: the data path of one service instance."""
 
 import os
-import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from weft.api_client import local_secret
 from weft.host import linux
 
-from ..client import local_secret
-from ..client.api import lazy_api_options
+from ..client.api_options import lazy_api_options
 from ..options.basic import GroupedCommand
-from ..options.metrics import metrics_options, metrics_port
-from ..options.sidecar import SUPERVISOR_VARIABLE, linger_option, sidecar_options, silence_grpc
+from ..options.instance import INSTANCE_OPTIONS, instance_options, run_instance
+from ..options.metrics import metrics_options
+from ..options.sidecar import linger_option, sidecar_config, sidecar_options
 from ..options.sidecar_environment import restrict_own_environment, warn_of_ignored
-from ..supervisor.options import INSTANCE_OPTIONS, instance_options, run_instance
+from ..process import silence_grpc
 
 if TYPE_CHECKING:
     from sidecar.config.options import SidecarConfig
-
-    from ..client.api import ApiClient
+    from weft.api_client.client import ApiClient
 
 
 EPILOG = """
@@ -98,42 +97,19 @@ def command(
         if takeover or reload:
             raise click.UsageError("--takeover and --reload require --credential, not --service")
         service = service.removesuffix(f"@{params['id']}")  # weft-service@ passes a record's key
-        return run_instance(local_secret.for_entry(connect(), service), service, (), params)
+        return run_instance(local_secret.for_entry(connect(), service), service, params)
     if of_service := [name.replace("_", "-") for name in INSTANCE_OPTIONS if params[name]]:
         raise click.UsageError(
             f"--{of_service[0]} requires --service; with --credential, the registration sets it"
         )
     assert credential is not None
-    config = _build_config(credential, takeover, params)
+    config = sidecar_config(params, credential, takeover=takeover)
     silence_grpc()
     if reload:
         _reload(config.state_dir)
     else:
         _run(config)
     return 0
-
-
-def _build_config(credential: Path, takeover: bool, params: Mapping[str, Any]) -> SidecarConfig:
-    from sidecar.config.options import MetricsEndpoint, SidecarConfig, parse_admin_address, parse_registry
-
-    admin_host, admin_port = parse_admin_address(params["admin_address"])
-    port = metrics_port(params)
-    return SidecarConfig(
-        credential=credential,
-        registry=tuple(parse_registry(address) for address in params["registry"]),
-        admin_host=admin_host,
-        admin_port=admin_port,
-        state_dir=params["state_dir"],
-        takeover=takeover,
-        workers=params["workers"],
-        catches_catalog=bool(params["catch_catalog"]),
-        log_level=params["log_level"],
-        log_format=params["log_format"],
-        ready_file=params["ready_file"],
-        drain_timeout_s=params["drain_timeout"],
-        linger_s=params["linger"],
-        app_metrics=MetricsEndpoint(port, params["metrics_path"]) if port else None,
-    )
 
 
 def _run(config: SidecarConfig) -> None:
@@ -146,8 +122,7 @@ def _run(config: SidecarConfig) -> None:
 
     logs.configure(config.log_level, style=config.log_format)
     warn_of_ignored(inherited)
-    supervisor = os.environ.get(SUPERVISOR_VARIABLE, "")
-    app.run(config, int(supervisor) if re.fullmatch("[0-9]{1,9}", supervisor) else 0)
+    app.run(config)
 
 
 def _reload(state_dir: Path | None) -> None:

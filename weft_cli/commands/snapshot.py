@@ -9,13 +9,14 @@ from typing import IO
 import click
 
 from weft.answers.operator import NamedSecret, Restored
+from weft.api_client.client import TRANSFER_TIMEOUT_S, ApiClient, ApiError
 from weft.host.disk import check_room
 from weft.kernel.codes import Code
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.files import atomic_write
 from weft.kernel.timestamps import rfc3339
 
-from ..client.api import TRANSFER_TIMEOUT_S, ApiClient, ApiError, api_options
+from ..client.api_options import api_options
 from ..views.output import say, show, show_result, takes_format
 from ..views.progress import working
 

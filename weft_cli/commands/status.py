@@ -4,9 +4,10 @@ from collections.abc import Sequence
 
 import click
 
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import EnvironmentProblem
 
-from ..client.api import ApiClient, api_options
+from ..client.api_options import api_options
 from ..doctor.finding import Finding, has_problem, is_consequence, require_complete
 from ..doctor.overview import Overview, read_overview
 from ..doctor.status_screen import format_findings, format_overview

@@ -8,10 +8,11 @@ from urllib.parse import urlencode
 import click
 import orjson
 
+from weft.api_client.client import ApiClient
 from weft.kernel.escape import printable_json
 
 from ..client import name_completion
-from ..client.api import ApiClient, api_options
+from ..client.api_options import api_options
 from ..client.suggestions import warn_unknown_services
 from ..options.basic import GroupedCommand, parse_seconds
 from ..views.figures import pluralize

@@ -6,10 +6,11 @@ from collections.abc import Callable
 
 import click
 
+from weft.api_client.client import ApiClient, ApiError, TooOld
 from weft.kernel.errors import WeftError
 
 from ..client import name_completion
-from ..client.api import ApiClient, ApiError, TooOld, api_options
+from ..client.api_options import api_options
 from ..client.suggestions import warn_unknown_services
 from ..views.figures import ShownGraph
 from ..views.output import show_json, takes_format, warn_if_acl_filtered

@@ -8,10 +8,10 @@ from pathlib import Path
 import click
 
 from weft.kernel.errors import EnvironmentProblem, UsageError, WeftError
+from weft_instance.runner.steps import UPSTREAMS_S, Step
+from weft_instance.supervisor.updates import Request, UpdateOutcome, ask
 
 from ..options.redirect import validate_service_name
-from ..supervisor.updates import Request, Step, UpdateOutcome, ask
-from ..supervisor.upstream_readiness import UPSTREAMS_S
 from ..units import application, records, systemd
 from ..views.output import say
 
@@ -85,10 +85,9 @@ def drain(state_dir: Path, unit: str | None) -> None:
 @command.command()
 @_state_dir
 def reload(state_dir: Path) -> None:
-    """Replace the supervisor and its proxy by a hot restart, with this command's environment.
+    """Replace the running process by a hot restart, with this command's environment.
 
-    If the new processes fail, the old ones keep serving. The exit code is 2 if only a restart can replace
-    them.
+    If the new process fails, the old one keeps serving. The exit code is 2 if only a restart can replace it.
     """
     reply = ask(state_dir, Request(Step.RELOAD, dict(os.environ)))
     if reply is None or reply.outcome is UpdateOutcome.NEEDS_RESTART:

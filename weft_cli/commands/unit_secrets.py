@@ -7,12 +7,12 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
+from weft.api_client import local_secret
+from weft.api_client.client import ADDRESS_DEFAULT, ApiClient
 from weft.kernel.errors import EnvironmentProblem
 from weft.protocol.machines import claimed_entry
+from weft_instance.supervisor.updates import Update, UpdateOutcome, send
 
-from ..client import local_secret
-from ..client.api import ADDRESS_DEFAULT, ApiClient
-from ..supervisor.updates import Update, UpdateOutcome, send
 from ..units import systemd
 from ..units.settings_files import parse_env_file
 

@@ -11,17 +11,17 @@ from email.utils import parsedate_to_datetime
 from weft.answers import Json
 from weft.answers.acl import Token
 from weft.answers.operator import KnownServer
+from weft.api_client.client import ApiClient, ApiError
+from weft.api_client.dev_mesh import is_dev_mesh
 from weft.kernel.addresses import host_of, is_loopback, join_host_port, port_of
 from weft.kernel.clock import utc_now
 from weft.kernel.errors import Unavailable, WeftError
 from weft.protocol.machines import LOCAL_PREFIX
 from weft.protocol.node_names import to_node_name
+from weft_instance.supervisor.core import IN_SERVICE
 
-from ..client.api import ApiClient, ApiError
-from ..client.dev_mesh import is_dev_mesh
 from ..client.permissions import ACLS_OFF, is_management_token
 from ..client.services_token import is_services_token
-from ..supervisor.core import IN_SERVICE
 from ..units.state import UnitState
 from . import checks, cluster, instances, queries, troubles, units
 from .cluster import Reachability, Server

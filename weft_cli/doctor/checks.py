@@ -16,9 +16,9 @@ from weft.kernel.limits import CLOCK_SKEW_S
 from weft.kernel.timestamps import rfc3339
 from weft.protocol.check_outputs import code_of_check, is_expired
 from weft.protocol.releases import is_too_old, too_old
+from weft_instance.supervisor import exposure
 
 from ..client.rows import intention_source
-from ..supervisor import exposure
 from ..views.failing_checks import format_check, is_maintenance
 from .cluster import format_span
 from .finding import Finding, Step, format_names, limit_findings, note, problem

@@ -6,10 +6,10 @@ from shlex import quote
 from typing import TYPE_CHECKING
 
 from weft.answers.config import DeadEnd
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import WeftError
 from weft.protocol.dead_ends import NO_INTENTION, describe_dead_end
 
-from ..client.api import ApiClient
 from ..client.suggestions import LOOKUP_TIMEOUT_S, did_you_mean
 from ..views.output import say
 from .finding import SHOWN_MAX, Finding, Step, format_names, limit_findings

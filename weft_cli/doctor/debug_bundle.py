@@ -15,9 +15,9 @@ from urllib.parse import quote
 import orjson
 
 from weft import __version__
+from weft.api_client.client import TIMEOUT_S, ApiClient, ApiError
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 
-from ..client.api import TIMEOUT_S, ApiClient, ApiError
 from .debug_redaction import Redactor
 
 LINES_MAX = 10_000  # the most lines to keep from each log

@@ -2,22 +2,21 @@
 
 from collections.abc import Collection, Iterable, Iterator
 
-from ..supervisor import core
+from weft_instance.supervisor import core
+
 from .checks import exposure_finding
 from .finding import Finding, format_names, note, problem
 from .local_proxies import LocalProxy
 from .remedies import Remedies, show_journal
-from .troubles import frozen_finding, proxy_kind
+from .troubles import frozen_finding
 
 
 def check_frozen(node: str, proxies: Iterable[LocalProxy], remedies: Remedies) -> Iterator[Finding]:
     for proxy in proxies:
         unit = remedies.unit_of(proxy.service, proxy.id)
         subjects = _subjects(node, proxy)
-        if proxy.is_supervisor_frozen:
-            yield frozen_finding(f"the supervisor of {proxy.id}", node, proxy.supervisor_pid, unit, subjects)
-        elif proxy.is_frozen:
-            who = f"the {proxy_kind(proxy)} of {proxy.id}" if proxy.id else "a sidecar or gateway"
+        if proxy.is_frozen:
+            who = f"the proxy of {proxy.id}" if proxy.id else "a sidecar or gateway"
             yield frozen_finding(who, node, proxy.pid, unit, subjects)
 
 

@@ -14,8 +14,7 @@ import msgspec
 
 from weft.kernel.troubles import HUNG_S, Trouble
 from weft.protocol.scraping import METRICS_SOCKET_PREFIX, PAGE_BYTES_MAX, metrics_socket
-
-from ..supervisor.status import Status, socket_prefix
+from weft_instance.supervisor.status import Status, socket_prefix
 
 THREADS_MAX = 64
 RECOUNT_S = 1.5  # a counter that grows in this time shows calls that fail now
@@ -34,9 +33,7 @@ class LocalProxy:
     service: str = ""
     id: str = ""
     status: Status | None = None
-    supervisor_pid: int = 0
     pid: int = 0
-    is_supervisor_frozen: bool = False
     is_frozen: bool = False
     troubles: tuple[Trouble, ...] = ()  # the faults that the proxy reports, not those of its supervisor
     unserved: Mapping[str, float] = field(default_factory=dict)  # calls that found no instance, by service
@@ -54,7 +51,7 @@ def probe_local_proxies(registries: Sequence[str], *, finds_unsupervised: bool) 
         found = [
             *filter(None, threads.map(_ask_supervisor, (name for name in names if name.startswith(prefixes))))
         ]
-        supervisors = {proxy.supervisor_pid for proxy in found} - {0}
+        supervisors = {proxy.pid for proxy in found} - {0}
         known = {proxy.address for proxy in found}
         if finds_unsupervised:
             others = (name for name in names if name.startswith(METRICS_SOCKET_PREFIX) and name not in known)
@@ -62,7 +59,7 @@ def probe_local_proxies(registries: Sequence[str], *, finds_unsupervised: bool) 
         return [
             proxy
             for proxy in threads.map(_ask_proxy, found)
-            if proxy.id or _parent(proxy.pid) not in supervisors
+            if proxy.id or supervisors.isdisjoint((proxy.pid, _parent(proxy.pid)))
         ]
 
 
@@ -96,7 +93,7 @@ def _abstract_sockets() -> list[str]:
 def _ask_supervisor(address: str) -> LocalProxy | None:
     service, _, instance = address.partition("/")[2].partition("/")
     pid, answer = _exchange(address, b"")
-    found = LocalProxy(service, instance or service, supervisor_pid=pid, is_supervisor_frozen=answer is None)
+    found = LocalProxy(service, instance or service, pid=pid, is_frozen=answer is None)
     if answer is None:
         return found
     try:
@@ -120,7 +117,9 @@ def _ask_proxy(proxy: LocalProxy) -> LocalProxy:
             called = labels.get("destination", "")
             with suppress(ValueError):
                 unserved[called] = unserved.get(called, 0) + float(value)
-    return replace(proxy, pid=pid, is_frozen=page is None, troubles=tuple(troubles), unserved=unserved)
+    return replace(
+        proxy, pid=pid or proxy.pid, is_frozen=page is None, troubles=tuple(troubles), unserved=unserved
+    )
 
 
 def _exchange(address: str, request: bytes) -> tuple[int, bytes | None]:

@@ -4,10 +4,10 @@ from dataclasses import dataclass, replace
 
 from weft.answers import Json
 from weft.answers.operator import AutopilotState, Condition, ServerState
+from weft.api_client.client import ApiClient
 from weft.kernel.addresses import join_host_port
 from weft.kernel.errors import Unavailable
 
-from ..client.api import ApiClient
 from ..views.progress import working
 from .checks import ALIVE
 from .finding import Finding, problem, unchecked

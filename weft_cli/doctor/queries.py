@@ -10,10 +10,10 @@ from weft.answers.config import DeadEnd
 from weft.answers.config import Finding as IgnoredSetting
 from weft.answers.operator import CaConfiguration, Roots
 from weft.answers.traffic import Graph, Proxies
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.codes import Code
 from weft.protocol.check_outputs import EXPOSED_FILTER
 
-from ..client.api import ApiClient, ApiError
 from ..client.holdings import PATH as HOLDINGS_PATH
 from ..client.holdings import Holder, fetch_holdings
 from ..client.services_token import fetch_services_tokens

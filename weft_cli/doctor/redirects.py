@@ -9,9 +9,9 @@ from shlex import quote
 
 from weft.kernel.errors import EnvironmentProblem
 from weft.protocol.transparent import VIRTUAL_RANGE
+from weft_instance.redirect import machine, nft
+from weft_instance.redirect.nft import LoadedRules
 
-from ..redirect import machine, nft
-from ..redirect.nft import LoadedRules
 from ..units import redirects, systemd
 from .deadline import unless_hung
 from .finding import Finding, Step, problem, unchecked

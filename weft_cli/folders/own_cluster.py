@@ -4,8 +4,8 @@ import re
 from collections.abc import Sequence
 
 from weft.answers.config import Finding
+from weft.api_client.client import ApiClient
 
-from ..client.api import ApiClient
 from .files import EntryFile
 
 

@@ -9,13 +9,13 @@ import orjson
 
 from weft.answers import Json
 from weft.answers.config import Finding, Plan, PlanError, RuleCalls
+from weft.api_client.client import ApiClient, ApiError
 from weft.formats.hcl_lines import find_line
 from weft.kernel.codes import Code
 from weft.kernel.errors import UsageError
 from weft.kernel.escape import printable
 from weft.protocol.change_limits import PROBLEMS_MAX
 
-from ..client.api import ApiClient, ApiError
 from ..views.changes import format_entry_count, format_finding
 from ..views.output import say, show_json
 from ..views.progress import working

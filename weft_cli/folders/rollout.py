@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 import click
 
 from weft.answers import Json
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import InvariantBroken, WeftError
 
-from ..client.api import ApiClient
 from ..views.output import say, show_json
 from .planning import InvalidFolder
 

@@ -11,7 +11,7 @@ from click.decorators import FC
 from weft.kernel.errors import EnvironmentProblem, UsageError
 from weft.kernel.files import write_private
 
-from ..client.api import lazy_api_options
+from ..client.api_options import lazy_api_options
 from ..views.output import say, show_json, takes_format
 from .registries import Registry
 from .report import build_report, show_check, show_plan

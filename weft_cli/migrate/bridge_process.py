@@ -5,6 +5,7 @@ import contextlib
 import os
 import signal
 import socket
+import subprocess
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -12,15 +13,15 @@ from typing import TYPE_CHECKING
 
 import orjson
 
+from weft.api_client.client import ApiError
 from weft.host.import_path import without_working_directory
 from weft.host.programs import own_command
 from weft.identity.credential import Credential
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import EnvironmentProblem, Unavailable, UsageError, WeftError
+from weft_instance.runner import tether
+from weft_instance.runner.children import Child
 
-from ..client.api import ApiError
-from ..options.sidecar import SUPERVISOR_VARIABLE
-from ..supervisor.child_process import Child
 from ..views.output import say
 from .registries import Registry
 
@@ -205,7 +206,7 @@ class BridgeProcess:
         ready.unlink(missing_ok=True)
         admin = f"127.0.0.1:{self._reconciler.port(f'{name} sidecar admin')}"
         flags = ("--credential", str(credential), "--ready-file", str(ready), "--admin-address", admin)
-        environment = without_working_directory(self._environment) | {SUPERVISOR_VARIABLE: str(os.getpid())}
+        environment = without_working_directory(self._environment)
         self._watch(weft, name, Child((*own_command(), "sidecar", *flags), environment))
         await _wait_until(lambda: ready.exists() or (weft, name) not in self._children, SIDECAR_START_S)
         if not ready.exists():
@@ -216,9 +217,12 @@ class BridgeProcess:
 
         async def forget() -> None:
             say(f"{registry.name}: proxy/{name} exited with {await child.wait()}")
+            watchdog.kill()
             del self._children[registry, name]
 
         self._children[registry, name] = child
+        # It stops the proxy if the bridge is killed.
+        watchdog = Child(tether.command(child.pid, signal.SIGTERM, STOP_S), {}, stdin=subprocess.PIPE)
         self._tasks.spawn(forget(), name)
 
     async def _stop(self) -> None:

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.decorators import FC
 
+from weft.api_client.client import ApiClient
 from weft.kernel.clock import utc_now
 from weft.kernel.errors import ConfigError, UsageError
 from weft.kernel.files import read_text, read_token
 
-from ..client.api import ApiClient
 from ..views.output import say
 from .registries import Registry
 

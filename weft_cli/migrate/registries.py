@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any
 
 import orjson
 
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.codes import Code
 from weft.kernel.errors import Unavailable, UsageError
 
 from ..client import kv_import
-from ..client.api import ApiClient, ApiError
 
 if TYPE_CHECKING:
     from weft.answers import Json

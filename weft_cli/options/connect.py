@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from weft.api_client.client import ApiClient, ApiError, is_local
 from weft.formats.json_fields import canonical_key
 from weft.kernel import addresses
 from weft.kernel.errors import ConfigError
 from weft.kernel.text import trim
 
-from ..client.api import ApiClient, ApiError, is_local
 from .basic import GroupedCommand
 
 if TYPE_CHECKING:

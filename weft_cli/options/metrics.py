@@ -46,10 +46,7 @@ def metrics_port(params: Mapping[str, Any]) -> int:
 
 
 def metrics_variables(params: Mapping[str, Any]) -> dict[str, str]:
-    """Returns the options as variables, which are empty without --metrics-path. Raises UsageError.
-
-    A sidecar gets them in this form, because after a rollback it would reject an unknown flag.
-    """
+    """Returns the options as variables, which are empty without --metrics-path. Raises UsageError."""
     return {
         "WEFT_METRICS_PATH": params.get("metrics_path") or "",
         "WEFT_METRICS_PORT": str(metrics_port(params) or ""),

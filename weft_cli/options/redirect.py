@@ -12,7 +12,7 @@ from weft.protocol.ports import without_port
 from .basic import parse_pair
 
 if TYPE_CHECKING:
-    from ..redirect.rules import Redirect
+    from weft_instance.redirect.rules import Redirect
 
 fail_open_option = click.option(
     "--fail-open",
@@ -44,7 +44,7 @@ def listener_options(function: FC) -> FC:
 
 
 def validate_service_name(text: str, flag: str = "--service") -> str:
-    from ..redirect.rules import SERVICE_PATTERN
+    from weft_instance.redirect.rules import SERVICE_PATTERN
 
     if not re.fullmatch(SERVICE_PATTERN, text):
         raise click.BadParameter(
@@ -76,9 +76,8 @@ def parse_catch_addresses(texts: Sequence[str]) -> dict[str, str]:
 def build_redirect(service: str, port: int, params: Mapping[str, Any], slice_name: str = "") -> Redirect:
     """Builds the redirect for a systemd slice, or else for `--user`. Raises click's or Weft's UsageError."""
     from weft.protocol.transparent import parse_real_address
-
-    from ..redirect import machine
-    from ..redirect.rules import Redirect
+    from weft_instance.redirect import machine
+    from weft_instance.redirect.rules import Redirect
 
     if params["fail_open"] and not (params["catch"] or params["catch_catalog"]):
         raise click.UsageError(

@@ -1,18 +1,17 @@
 """The sidecar options that `weft sidecar` and `weft run` share."""
 
-import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.decorators import FC
 
 from .basic import log_level_option, parse_timeout, seconds_between
+from .metrics import metrics_port
 
-SUPERVISOR_VARIABLE = "WEFT_SUPERVISOR_PID"
-"""Passes the supervisor's pid to its sidecar. It is a variable, because after a rollback the supervisor
-starts an older sidecar, which would reject an unknown flag."""
+if TYPE_CHECKING:
+    from sidecar.config.options import SidecarConfig
 
 LINGER_S_MAX = 7 * 24 * 3600.0  # an old version should not run for ever
 
@@ -89,18 +88,27 @@ def sidecar_options(function: FC) -> FC:
     return function
 
 
-def silence_grpc() -> None:
-    """Stops gRPC's C core from printing failed connections to stderr, since Weft logs them itself.
+def sidecar_config(
+    params: Mapping[str, Any], credential: Path | None = None, *, takeover: bool = False
+) -> SidecarConfig:
+    """Raises ConfigError, UsageError."""
+    from sidecar.config.options import MetricsEndpoint, SidecarConfig, parse_admin_address, parse_registry
 
-    Call it before gRPC loads.
-    """
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-
-
-def sidecar_flags(params: Mapping[str, Any]) -> Iterator[str]:
-    """Turns the sidecar options back into flags, except --ready-file and --state-dir."""
-    for address in params["registry"]:
-        yield f"--registry={address}"
-    for name in ("admin_address", "workers", "drain_timeout", "log_level", "log_format"):
-        if params[name] is not None:
-            yield f"--{name.replace('_', '-')}={params[name]}"
+    admin_host, admin_port = parse_admin_address(params["admin_address"])
+    port = metrics_port(params)
+    return SidecarConfig(
+        credential=credential,
+        registry=tuple(parse_registry(address) for address in params["registry"]),
+        admin_host=admin_host,
+        admin_port=admin_port,
+        state_dir=params["state_dir"],
+        takeover=takeover,
+        workers=params["workers"],
+        catches_catalog=bool(params.get("catch_catalog")),
+        log_level=params["log_level"],
+        log_format=params["log_format"],
+        ready_file=params["ready_file"],
+        drain_timeout_s=params["drain_timeout"],
+        linger_s=params.get("linger", 0.0),
+        app_metrics=MetricsEndpoint(port, params["metrics_path"]) if port else None,
+    )

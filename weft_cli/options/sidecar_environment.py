@@ -13,12 +13,13 @@ OWN_PREFIX = "WEFT_SIDECAR_ENV_"  # followed by the name under which the sidecar
 
 _ALLOWED_PATTERNS = (
     "WEFT_.*",
+    "XDG_STATE_HOME",  # where `weft login` saves its token
     # the process, the C library and Python
     *("PATH", "HOME", "USER", "LOGNAME", "TMPDIR", "TEMP", "TMP", "TZ", "TZDIR", "LANG", "LANGUAGE", "LC_.*"),
     *("TERM", "NO_COLOR", "FORCE_COLOR", "LD_.*", "MALLOC_.*", "GLIBC_TUNABLES", "PYTHON.*"),
     # systemd
     *("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", "MAINPID", "SYSTEMD_EXEC_PID", "INVOCATION_ID"),
-    *("JOURNAL_STREAM", "CREDENTIALS_DIRECTORY", "RUNTIME_DIRECTORY"),
+    *("JOURNAL_STREAM", "CREDENTIALS_DIRECTORY", "FDSTORE", "LISTEN_(PID|FDS|FDNAMES)"),
     # the forward proxy and the resolver
     *("(?i:(https|all|no)_proxy)", "RES_OPTIONS", "LOCALDOMAIN", "HOSTALIASES", "GRPC_DNS_RESOLVER"),
     # root certificates, and the machine's rules for TLS

@@ -8,11 +8,11 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from weft.api_client.client import is_local
+from weft.api_client.instances import default_id
 from weft.kernel.errors import EnvironmentProblem, UsageError
+from weft_instance.redirect.rules import SERVICE_PATTERN
 
-from ..client.api import is_local
-from ..client.instances import default_id
-from ..redirect.rules import SERVICE_PATTERN
 from . import application, systemd
 from .settings_files import parse_env_file
 

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from weft.kernel.errors import EnvironmentProblem
+from weft_instance.redirect import nft, rules
+from weft_instance.redirect.rules import Redirect
 
-from ..redirect import nft, rules
-from ..redirect.rules import Redirect
 from . import systemd
 from .settings_files import parse_env_file, with_variables
 

@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 from weft.answers import Json
 from weft.answers.acl import Policy, Token
+from weft.api_client import local_secret, login_store
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 
-from ..client import local_secret, login_store
-from ..client.api import ApiClient, ApiError
 from ..client.permissions import ACLS_OFF, FORBIDDEN, TIMEOUT_S, is_management_token, may_run, may_write
 from ..views.output import say
 

@@ -117,9 +117,8 @@ def _last_error(entries: Iterable[Mapping[str, Any]]) -> tuple[str, Coded]:
             endings.append((text.removeprefix("weft: "), UNCODED))
         elif _CAUSE.search(text):
             of_systemd = of_systemd or text.partition(".service: ")[2] or text
-    causes = [cause for cause in endings if cause[1].code is not Code.CHILD_FAILED] or endings
-    if causes:
-        return causes[-1]
+    if endings:
+        return endings[-1]
     # The agent's unit loads its join token as a credential.
     return of_systemd or logged, Coded(Code.JOIN_TOKEN_NEEDED) if _CREDENTIALS.search(of_systemd) else UNCODED
 

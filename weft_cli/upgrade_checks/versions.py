@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from weft.answers import Json
 from weft.answers.peering import Peering
 from weft.answers.traffic import Proxies
+from weft.api_client.client import ApiClient, ApiError
 from weft.protocol.releases import PREVIOUS_RELEASE, is_too_old, too_old
 
-from ..client.api import ApiClient, ApiError
 from ..client.suggestions import SIDECAR
 from .finding import Finding
 

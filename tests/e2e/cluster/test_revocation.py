@@ -15,7 +15,7 @@ from tests.support.real_processes.dev_mesh import HOST
 from tests.support.real_processes.released import SECOND_RELEASE, released_weft
 from tests.support.real_processes.servers import TOKEN, running_servers
 from tests.support.waiting import eventually
-from weft_cli.client.api import ApiClient
+from weft.api_client.client import ApiClient
 from weft_cli.client.rows import instance_and_sidecar_ids
 from weft_cli.program import run
 

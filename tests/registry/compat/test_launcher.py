@@ -20,7 +20,7 @@ from registry.local_services.consul_keys import TOKEN, UnknownKey, classify_keys
 from tests.support.plugins.own_network import outside
 from tests.support.processes import Child, Processes, free_port, wait_for_port
 from tests.support.waiting import eventually
-from weft_cli.client.api import ApiClient
+from weft.api_client.client import ApiClient
 from weft_cli.commands import dev
 
 pytestmark = pytest.mark.system

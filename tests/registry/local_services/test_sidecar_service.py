@@ -9,7 +9,7 @@ from registry.local_services.service_definition import NodeRef, parse_service
 from registry.local_services.sidecar_service import expand_sidecar
 from tests.support.control_plane.registry import Client
 from weft.kernel.limits import SIDECAR_PORTS
-from weft_cli.supervisor.instance import Instance
+from weft_instance.supervisor.instance import Instance
 
 HOME = NodeRef("n1", "dc1")
 

@@ -20,8 +20,9 @@ from tests.support.control_plane.peering import accept, imported, invite, join
 from tests.support.identity.tokens import public_pem, token
 from tests.support.processes import free_port
 from tests.support.waiting import until
-from weft_cli.client import cluster_store, shared_roles
-from weft_cli.client.api import ApiClient
+from weft.api_client import cluster_store
+from weft.api_client.client import ApiClient
+from weft_cli.client import shared_roles
 from weft_cli.program import run
 
 pytestmark = pytest.mark.system

@@ -8,7 +8,6 @@ import sys
 import pytest
 
 from sidecar.control_plane.load_reports import LoadReporter
-from sidecar.lifecycle.marker_file import sync_marker
 from sidecar.telemetry.access_log import AccessLog
 from sidecar.telemetry.sinks import Sinks
 from sidecar.telemetry.stats import Telemetry
@@ -31,7 +30,6 @@ async def test_idle_sidecar_wakes_once_per_second(tmp_path, monkeypatch):
     for work in (
         AccessLog(Sinks(telemetry, SystemClock()).log, telemetry).run(),
         LoadReporter(PacingServer(), telemetry, None, random.Random(1), None).run(),
-        sync_marker(tmp_path / "well", lambda: True),
     ):
         await asyncio.sleep(0.23)
         tasks.spawn(work, "periodic")
@@ -51,11 +49,15 @@ async def test_idle_sidecar_wakes_once_per_second(tmp_path, monkeypatch):
             "aiohttp dns http.server jwt msgspec opentelemetry registry requests yaml",
         ),
         (
-            "weft_cli.commands.run, weft_cli.supervisor.supervisor, weft.telemetry.logs",
-            "aiohttp cryptography google.protobuf grpc registry sidecar uvloop yaml",
+            "weft_cli.commands.sidecar, weft_instance.supervisor.main",
+            "aiohttp dns http.server jwt opentelemetry registry requests yaml",
+        ),
+        (
+            "weft_cli.commands.run, weft_cli.commands.run_launch",
+            "aiohttp cryptography google.protobuf grpc registry sidecar.app uvloop yaml",
         ),
     ],
-    ids=["sidecar", "supervisor"],
+    ids=["sidecar", "supervisor", "run"],
 )
 def test_sidecar_imports_no_unused_large_package(modules, unused):
     code = f"import sys, {modules}; print(*sys.modules)"

@@ -99,14 +99,14 @@ class Application:
     def main(self, arguments: list[str]) -> None:
         instance = self.instances[arguments[0]]
         if instance.is_run:
-            self._watch_supervisor(instance, KERNEL.process)
+            self._watch_runner(instance, KERNEL.process)
         for service in instance.upstreams:
             threading.Thread(target=self._keep_calling, args=(instance, service)).start()
         with socket.create_server(("127.0.0.1", instance.port)) as listener:
             while True:
                 threading.Thread(target=self._serve, args=(instance, listener.accept()[0])).start()
 
-    def _watch_supervisor(self, instance: Instance, process: Process) -> None:
+    def _watch_runner(self, instance: Instance, process: Process) -> None:
         unit = instance.sidecar
 
         def on_exit() -> None:

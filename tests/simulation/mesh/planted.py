@@ -1,7 +1,6 @@
 """Faults that Weft once had. `--plant NAME` puts one back, to show that the simulator finds it unaided."""
 
 from collections.abc import Callable
-from types import SimpleNamespace
 
 PLANTED: dict[str, Callable[[], None]] = {}
 
@@ -191,7 +190,7 @@ def unconfirmed_unpeering() -> None:
 @planted
 def no_drain_beside_a_subset() -> None:
     """An instance that was alone in a subset stopped without a drain, and cut the calls of everyone."""
-    from weft_cli.supervisor.core import Core, Spare
+    from weft_instance.supervisor.core import Core, Spare
 
     def serve_on(self: Core, spare: Spare, real=Core._serve_on) -> None:
         real(self, Spare.NONE if spare is Spare.SOME else spare)
@@ -203,11 +202,9 @@ def no_drain_beside_a_subset() -> None:
 @planted
 def supervisor_keeps_few_files() -> None:
     """The upstreams' sockets used up the supervisor's descriptors, and its health reports stopped."""
-    from weft_cli.supervisor import supervisor, upstream_sockets
+    from weft.host import open_files
 
-    unaware = SimpleNamespace(raise_limit=lambda: None, is_near_limit=lambda: False)
-    _replace(supervisor, "open_files", unaware)
-    _replace(upstream_sockets, "open_files", unaware)
+    _replace(open_files, "raise_limit", lambda: None)
 
 
 @planted
@@ -227,8 +224,12 @@ def abandoned_requests_run() -> None:
 
 
 @planted
-def marker_ends_application() -> None:
-    """The sidecar died while the temporary folder was read-only, and its supervisor ended the application."""
-    from weft_cli.supervisor.sidecar_process import SidecarProcess
+def dead_proxy_ends_application() -> None:
+    """`weft run` stopped a healthy application when its proxy could not go on."""
+    from weft_instance.runner.proxy import Proxy
 
-    _replace(SidecarProcess, "remove_markers", lambda self: self.ready_file.unlink(missing_ok=True))
+    def on_exit(self: Proxy, code: int, now: float, real=Proxy._on_exit) -> None:
+        self.gives_up = self.is_needed
+        real(self, code, now)
+
+    _replace(Proxy, "_on_exit", on_exit)

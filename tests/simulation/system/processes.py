@@ -12,6 +12,7 @@ import subprocess
 import sys
 import uuid
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Self
@@ -19,12 +20,13 @@ from typing import Any, Self
 from .files import HOME
 from .kernel import KERNEL, Boot, Handler, Machine, Process, error
 from .network import NETWORK, Pollable
-from .sockets import open_descriptor
+from .sockets import open_descriptor, write_to
 
 PROGRAMS: dict[str, Callable[[Sequence[str]], Any]] = {}  # what is installed on each machine
 FOLDERS = ("etc/weft", "var/lib", "var/tmp", "tmp", "run", "dev/shm", "proc/sys/kernel/random", HOME[1:])
 
 _children: dict[Process, list[Process]] = {}  # those that their parent has not reaped
+_wake_ups: dict[Process, int] = {}
 
 
 def switch_on(machine: Machine) -> None:
@@ -123,12 +125,18 @@ def _kill(pid: int, number: int) -> None:
 
 
 def _set_handler(number: int, handler: Any) -> object:
-    """Only an event loop's handlers ever run."""
+    """Only an event loop's handlers ever run. For another one, the signal reaches the wake-up socket."""
     before = _get_handler(number)
     KERNEL.process.handlers.pop(number, None)
     if handler == signal.SIG_IGN:
         KERNEL.process.handlers[number] = Handler(lambda: None, handler)
+    elif callable(handler) and (descriptor := _wake_ups.get(KERNEL.process)):
+        KERNEL.process.handlers[number] = Handler(partial(write_to, descriptor, bytes([number])), handler)
     return before
+
+
+def _set_wake_up(descriptor: int, **_options: object) -> None:
+    _wake_ups[KERNEL.process] = descriptor
 
 
 def _get_handler(number: int) -> object:
@@ -184,4 +192,5 @@ def install() -> None:
     resource.setrlimit = _limit_files(resource.setrlimit)
     os.pidfd_open = lambda pid, _flags=0: open_descriptor(_Exit(pid))
     signal.signal = _set_handler
+    signal.set_wakeup_fd = _set_wake_up
     signal.getsignal = _get_handler

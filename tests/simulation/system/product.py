@@ -16,7 +16,7 @@ import structlog
 from .kernel import KERNEL, Process, wait_until
 from .processes import PROGRAMS
 
-ROOTS = ("weft", "ca", "registry", "sidecar", "weft_cli")
+ROOTS = ("weft", "ca", "registry", "sidecar", "weft_instance", "weft_cli")
 NOT_LOADED = (
     *("weft.pb.", "sidecar.compiled.", "weft_cli.translators", "weft_cli.migrate", "registry.compat"),
     "sidecar.telemetry.otlp_grpc",  # its library starts threads when it is imported
@@ -36,7 +36,7 @@ def install() -> None:
     _separate_global_variables()
     _order_sets()
     _capture_logs()
-    PROGRAMS["weft"] = importlib.import_module("weft_cli.program").run
+    PROGRAMS["weft"] = importlib.import_module("weft_cli.entry").run
 
 
 def _load_package(name: str) -> None:
@@ -50,27 +50,34 @@ def _load_package(name: str) -> None:
 
 
 def _leave_out_the_real_machine() -> None:
-    """Replaces what forks, tunes memory, reads /proc or writes through io_uring, before others import it."""
+    """Replaces what execs, tunes memory, reads /proc or writes through io_uring, before others import it."""
     gc.disable()  # finalisers then run at the same points in each run
     gc.collect = gc.freeze = gc.set_threshold = lambda *_arguments: 0
     gc.get_objects = lambda *_arguments: []
     sys.modules["caio"] = None
 
     from sidecar.lifecycle import memory
-    from weft_cli.supervisor import fork, process_tree, tether
+    from weft_instance.runner import main, process_tree, tether
 
     memory.trim_after_startup = lambda: None
-    fork.fork_sidecar = lambda: None
+    main.become_runner = _run_in_place
     process_tree.adopt_orphans = lambda: None
     process_tree.children = lambda: ()  # no simulated application has any
     tether.command = lambda *_arguments: ["tether"]  # a unit kills what its main process leaves behind
     PROGRAMS["tether"] = lambda _arguments: wait_until(lambda: False)
-    process_tree.catches_signal = lambda pid, number: number in KERNEL.processes[pid].handlers
+
+
+def _run_in_place(launch: Any, *_rest: object) -> None:
+    from weft_instance.runner.children import exit_with_signal
+    from weft_instance.runner.runner import Runner
+
+    code = Runner(launch, structlog.get_logger()).run()
+    sys.exit(code if code >= 0 else exit_with_signal(-code))
 
 
 def _separate_global_variables() -> None:
     from weft.kernel import blocking, event_loop, troubles
-    from weft_cli.supervisor import child_process
+    from weft_instance.runner import children
 
     thread_of = blocking._thread_of.__wrapped__
     KERNEL.private += [
@@ -79,7 +86,7 @@ def _separate_global_variables() -> None:
         (blocking, "_resolver", lambda _: blocking.Threads(blocking.LOOK_UP_THREADS_MAX)),
         (blocking, "_look_ups", lambda _: {}),
         (event_loop, "_shared", lambda _: blocking.Threads(32)),
-        (child_process, "_running", lambda _: {}),
+        (children, "_running", lambda _: {}),
     ]
 
 

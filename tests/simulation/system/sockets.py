@@ -47,6 +47,12 @@ def close_descriptor(number: int) -> None:
         release(target)
 
 
+def write_to(number: int, data: bytes) -> None:
+    """Sends on a socket of another process."""
+    if end := _open.get(number):
+        end.send((data, []))
+
+
 def count_descriptors(process: Process) -> int:
     return sum(number in _open for number in _owned.get(process, ()))
 

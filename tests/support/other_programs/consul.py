@@ -14,8 +14,9 @@ from pathlib import Path
 from tests.support.processes import free_port, wait_for_port
 from tests.support.protocols.text_encodings import saved
 from tests.support.waiting import eventually
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import WeftError
-from weft_cli.client.api import ApiClient, from_environment
+from weft_cli.client.api_options import from_environment
 
 REAL = os.environ.get("WEFT_TEST_CONSUL")
 ENVOY = os.environ.get("WEFT_TEST_CONSUL_ENVOY")

@@ -8,7 +8,7 @@ from tests.support.faults.multi_address_hosts import LIVE, NAME, SILENT, resolve
 from weft.host import own_address as module
 from weft.host.own_address import has_address_changed, is_local_address, own_address
 from weft.kernel.errors import ConfigError
-from weft_cli.supervisor import instance
+from weft_instance.supervisor import instance
 
 NO_ROUTE = OSError(101, "Network is unreachable")
 

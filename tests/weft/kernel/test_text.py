@@ -10,13 +10,14 @@ from cryptography.hazmat.primitives import serialization as forms
 from registry.identity.server_files import ServerFiles
 from registry.replica.peer_tls import PeerContexts
 from tests.support.protocols.text_encodings import every_spelling, saved
+from weft.api_client.client import ApiClient
 from weft.formats.hcl import loads
 from weft.kernel import pem
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import ConfigError, UsageError
 from weft.kernel.files import read_text, read_token
 from weft.kernel.text import body_as_utf8, decode
-from weft_cli.client import api
+from weft_cli.client import api_options
 from weft_cli.commands import server
 from weft_cli.program import run
 
@@ -74,18 +75,18 @@ def test_empty_token_file_is_rejected(spell, tmp_path):
 
 def test_carriage_return_in_token_variable_is_stripped(monkeypatch):
     monkeypatch.setenv("CONSUL_HTTP_TOKEN", f"{TOKEN}\r")
-    assert api.from_environment().token == TOKEN
+    assert api_options.from_environment().token == TOKEN
 
 
 def test_whitespace_in_address_variable_is_stripped(monkeypatch):
     monkeypatch.setenv("CONSUL_HTTP_ADDR", " 127.0.0.1:9500\r")
-    assert api.from_environment().registry == "http://127.0.0.1:9500"
+    assert api_options.from_environment().registry == "http://127.0.0.1:9500"
 
 
 @pytest.mark.parametrize("address", ["a b:1", "[::1", '"a:1"', "a..b:1", "a:x"])
 def test_invalid_address_error_names_environment_variable(address):
     with pytest.raises(ConfigError, match="CONSUL_HTTP_ADDR"):
-        api.ApiClient(address)
+        ApiClient(address)
 
 
 def test_non_utf8_argument_gives_one_line_error(capsys):

@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.faults.multi_address_hosts import CLOSED, LIVE, NAME, SILENT, resolve, silent
 from tests.support.identity.key_server import KeyServer, answer
+from weft.api_client.client import ApiClient
 from weft.kernel.outgoing.connecting import connect
-from weft_cli.client.api import ApiClient
 
 PATIENCE_S = 20.0
 

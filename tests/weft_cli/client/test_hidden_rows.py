@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from tests.weft_cli.fake_api import FakeRegistry
-from weft_cli.client.api import NO_TOKEN, ROWS_HIDDEN
+from weft.api_client.client import NO_TOKEN, ROWS_HIDDEN
 from weft_cli.program import run
 
 GRAPH = {"Window": "30s", "Services": [], "Edges": []}

@@ -1,7 +1,7 @@
 """A unit's dynamic user may have neither HOME nor an entry in the user database."""
 
-from weft_cli.client import login_store
-from weft_cli.client.api import ApiClient
+from weft.api_client import login_store
+from weft.api_client.client import ApiClient
 
 
 def test_user_without_a_home_has_no_saved_token(monkeypatch):

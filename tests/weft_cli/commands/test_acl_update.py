@@ -10,7 +10,7 @@ import pytest
 from tests.support.identity import mock_oidc
 from tests.support.identity.tokens import encode_jwt
 from tests.weft_cli.commands.auth_method import KEY, MANAGEMENT, METHOD, guarded
-from weft_cli.client.api import ApiClient
+from weft.api_client.client import ApiClient
 from weft_cli.program import run
 
 __all__ = ["guarded"]

@@ -11,7 +11,7 @@ import pytest
 from ca.operator_key import generate_file
 from tests.support.forking import WEFT
 from tests.support.real_processes.dev import running_dev
-from weft_cli.client.api import ApiClient
+from weft.api_client.client import ApiClient
 from weft_cli.program import run
 
 pytestmark = pytest.mark.system

@@ -10,7 +10,7 @@ import pytest
 from rich.console import Console
 
 from tests.support.real_processes.dev import Dev, running_dev
-from weft_cli.client.api import ROWS_HIDDEN, ApiClient, ApiError
+from weft.api_client.client import ROWS_HIDDEN, ApiClient, ApiError
 from weft_cli.commands import canary
 from weft_cli.commands.canary import low_traffic_note
 from weft_cli.program import run

@@ -9,9 +9,9 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.real_processes.dev import Dev, running_dev
+from weft.api_client.client import ApiClient
 from weft.identity.credential import load
 from weft.kernel.errors import Unavailable
-from weft_cli.client.api import ApiClient
 from weft_cli.program import run
 
 Weft = Callable[..., str]

@@ -11,8 +11,8 @@ from tests.support.control_plane.changes import entry
 from tests.support.processes import free_port
 from tests.support.real_processes.dev import running_dev
 from tests.weft_cli.fake_api import ENFORCED, FakeRegistry
+from weft.api_client import cluster_store
 from weft.kernel.files import write_private
-from weft_cli.client import cluster_store
 from weft_cli.commands import apply
 from weft_cli.program import run
 

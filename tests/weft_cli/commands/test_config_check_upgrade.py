@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from weft.api_client.client import ApiClient, ApiError
 from weft.protocol.releases import PREVIOUS_RELEASE, too_old
-from weft_cli.client.api import ApiClient, ApiError
 from weft_cli.program import run
 
 MEMBERS = "/v1/agent/members"

@@ -11,8 +11,8 @@ from registry.processes.settings import AclSettings
 from tests.support.control_plane.acl_registry import bootstrap, make
 from tests.support.control_plane.registry import running_registry
 from tests.support.data_plane.ingress import SHOP
+from weft.api_client.client import ApiClient
 from weft.telemetry.log_feed import FEED
-from weft_cli.client.api import ApiClient
 from weft_cli.doctor.debug_bundle import FAILURES_MAX
 from weft_cli.doctor.debug_redaction import Redactor
 from weft_cli.program import run

@@ -10,7 +10,7 @@ from tests.support.identity.pki import Domain
 from tests.support.processes import free_port
 from weft.identity.credential import Credential, new_secret
 from weft_cli import program
-from weft_cli.client import api
+from weft_cli.client import api_options
 from weft_cli.commands.doctor import check_package_conflicts
 from weft_cli.doctor import causes
 
@@ -18,7 +18,7 @@ from weft_cli.doctor import causes
 @pytest.fixture(autouse=True)
 def no_registry(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever runs on the machine of the tests."""
-    monkeypatch.setattr(api, "ADDRESS_DEFAULT", f"127.0.0.1:{free_port()}")
+    monkeypatch.setattr(api_options, "ADDRESS_DEFAULT", f"127.0.0.1:{free_port()}")
 
 
 def test_machine_without_a_mesh_has_no_problem(capsys: pytest.CaptureFixture[str]) -> None:
@@ -31,7 +31,7 @@ def test_registry_that_listens_but_never_answers_is_a_problem(
 ) -> None:
     monkeypatch.setattr(causes, "QUERY_TIMEOUT_S", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        monkeypatch.setattr(api, "ADDRESS_DEFAULT", f"127.0.0.1:{silent.getsockname()[1]}")
+        monkeypatch.setattr(api_options, "ADDRESS_DEFAULT", f"127.0.0.1:{silent.getsockname()[1]}")
         assert program.run(["doctor"]) == 1
     assert "got the request, but is too slow or hangs" in capsys.readouterr().out
 

@@ -14,14 +14,14 @@ from registry.identity.join_text import JoinText
 from tests.support.processes import free_port
 from tests.weft_cli.commands.auth_method import MANAGEMENT, guarded
 from tests.weft_cli.commands.fake_systemd import FakeSystemd
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.files import read_secret
-from weft_cli.client.api import ApiClient
 from weft_cli.client.permissions import is_management_token, may_write
 from weft_cli.commands import join, leave
 from weft_cli.program import run
-from weft_cli.supervisor.updates import Reply, Step, UpdateOutcome
 from weft_cli.units import program, systemd
+from weft_instance.supervisor.updates import Reply, Step, UpdateOutcome
 
 __all__ = ["guarded"]
 

@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.support.real_processes.dev import Dev, running_dev
-from weft_cli.client.api import ApiClient
+from weft.api_client.client import ApiClient
 from weft_cli.commands import explain
 from weft_cli.program import run
 

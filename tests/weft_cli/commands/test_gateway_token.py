@@ -5,10 +5,10 @@ import stat
 import pytest
 
 from tests.support.real_processes.dev import running_dev
-from weft_cli.client.api import ApiClient, ApiError
+from weft.api_client.client import ApiClient, ApiError
 from weft_cli.program import run
-from weft_cli.supervisor.gateway_instance import Gateway
-from weft_cli.supervisor.instance import Registration
+from weft_instance.supervisor.gateway_instance import Gateway
+from weft_instance.supervisor.instance import Registration
 
 
 @pytest.fixture(scope="module")

@@ -165,8 +165,8 @@ def test_commands_escape_terminal_control_sequences(weft, dev, monkeypatch):
 def test_commands_print_only_through_output_module():
     prints = re.compile(r"echo\(|(?<![\w.])print\(|std(out|err)\.write")
     found = {it.name for it in (PROJECT / "weft_cli").rglob("*.py") if prints.search(it.read_text())}
-    # progress.py escapes its own line. nft.py writes to its child, not to the user.
-    assert found == {"output.py", "progress.py", "program.py", "nft.py"}
+    # progress.py escapes its own line.
+    assert found == {"output.py", "progress.py", "program.py", "process.py"}
 
 
 @pytest.mark.parametrize("style", ["text", "json"])

@@ -11,8 +11,8 @@ from tests.support.control_plane.registry import running_registry
 from tests.support.identity.foreign_tls_server import Stranger
 from tests.support.processes import free_port
 from tests.weft_cli.commands.fake_systemd import FakeSystemd
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import EnvironmentProblem
-from weft_cli.client.api import ApiClient
 from weft_cli.commands import join
 from weft_cli.program import run
 from weft_cli.units import systemd

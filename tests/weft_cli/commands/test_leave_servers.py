@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from weft_cli.client.api import ApiClient
+from weft.api_client.client import ApiClient
 from weft_cli.commands import leave_servers
 from weft_cli.commands.leave_servers import NodeRemoval
 from weft_cli.units import systemd

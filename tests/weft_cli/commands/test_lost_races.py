@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.real_processes.dev import Dev, running_dev
-from weft_cli.client.api import ApiClient
+from weft.api_client.client import ApiClient
 from weft_cli.program import run
 
 EXACT = "/v1/connect/intentions/exact?source=web&destination=orders"

@@ -9,16 +9,16 @@ from tests.support.processes import free_port
 from tests.support.real_processes.dev import running_dev
 from tests.weft_cli.commands.auth_method import MANAGEMENT
 from tests.weft_cli.commands.test_enable import files_of, machine, units
+from weft.api_client import local_secret as finder
+from weft.api_client import login_store
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import EnvironmentProblem, Unavailable
 from weft.kernel.files import write_private
 from weft.protocol.machines import KEY_FILE, local_secret
-from weft_cli.client import local_secret as finder
-from weft_cli.client import login_store
-from weft_cli.client.api import ApiClient
 from weft_cli.commands import enable, unit_secrets
 from weft_cli.program import run
-from weft_cli.supervisor import updates
 from weft_cli.units import systemd
+from weft_instance.supervisor import updates
 
 __all__ = ["machine", "units"]
 

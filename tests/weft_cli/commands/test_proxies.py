@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from weft import __version__
-from weft_cli.client.api import ApiClient
+from weft.api_client.client import ApiClient
 from weft_cli.program import run
 
 ROW = {

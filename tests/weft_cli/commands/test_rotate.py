@@ -4,9 +4,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.errors import Unavailable
 from weft.kernel.files import read_token, write_private
-from weft_cli.client.api import ApiClient, ApiError
 from weft_cli.program import run
 
 

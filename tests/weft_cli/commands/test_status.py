@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from tests.weft_cli.fake_api import FakeRegistry
-from weft_cli.client.api import ApiClient
+from weft.api_client.client import ApiClient
 from weft_cli.commands import status
 from weft_cli.doctor import machine
 from weft_cli.doctor.finding import Finding, note, problem

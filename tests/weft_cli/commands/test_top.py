@@ -8,7 +8,7 @@ import pytest
 
 from tests.weft_cli.fake_api import FakeRegistry
 from tests.weft_cli.figures import QUIET, WELL
-from weft_cli.client import api
+from weft.api_client.client import ApiClient
 from weft_cli.commands import catalog
 from weft_cli.program import run
 from weft_cli.views.figures_table import Page
@@ -181,9 +181,7 @@ def test_catalog_instances_does_not_wait_for_unresponsive_leader(
     monkeypatch.setattr(catalog, "STATS_TIMEOUT_S", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
-        monkeypatch.setattr(
-            api.ApiClient, "fresh_copy", lambda _, seconds: api.ApiClient(address, timeout_s=seconds)
-        )
+        monkeypatch.setattr(ApiClient, "fresh_copy", lambda _, seconds: ApiClient(address, timeout_s=seconds))
         assert instances() == (
             PLAIN,
             "failed calls and ejections are not shown: the leader does not answer\n",

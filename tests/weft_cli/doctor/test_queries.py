@@ -10,9 +10,9 @@ from tests.support.processes import free_port
 from tests.support.real_processes.dev import running_dev
 from tests.weft_cli.fake_api import FakeRegistry
 from tests.weft_cli.figures import QUIET, WELL
+from weft.api_client.client import NO_TOKEN, ROWS_HIDDEN
 from weft.protocol.dev_mesh import DEV_HEADER
-from weft_cli.client import api
-from weft_cli.client.api import NO_TOKEN, ROWS_HIDDEN
+from weft_cli.client import api_options
 from weft_cli.program import run
 
 ROOT = {"Active": True, "NotBefore": "2026-01-01T00:00:00Z", "NotAfter": "2999-01-01T00:00:00Z"}
@@ -178,7 +178,7 @@ def test_unreachable_registry_is_a_problem_only_if_explicitly_configured(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     nobody = f"127.0.0.1:{free_port()}"
-    monkeypatch.setattr(api, "ADDRESS_DEFAULT", nobody)
+    monkeypatch.setattr(api_options, "ADDRESS_DEFAULT", nobody)
     assert run(["doctor"]) == 7
     assert "--http-addr" in levels(capsys)["note"][-1]
     assert run(["doctor", "--http-addr", nobody]) == 1

@@ -4,8 +4,8 @@ import pytest
 
 from tests.weft_cli.doctor.findings import told
 from tests.weft_cli.doctor.test_queries import levels, sound
+from weft.api_client.client import ApiClient
 from weft.protocol.server_tokens import MADE_BY_INIT, MADE_BY_SHARE_DIR
-from weft_cli.client.api import ApiClient
 from weft_cli.doctor import queries
 from weft_cli.doctor.causes import run_checks
 from weft_cli.doctor.machine import Machine

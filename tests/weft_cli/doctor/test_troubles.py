@@ -9,17 +9,17 @@ import pytest
 
 from tests.support.processes import free_port
 from tests.weft_cli.doctor.test_queries import PROXY, levels, sound  # noqa: F401
+from weft.api_client.client import ApiClient
 from weft.kernel.troubles import Trouble
 from weft.protocol.scraping import metrics_socket
-from weft_cli.client.api import ApiClient
 from weft_cli.doctor import causes, deadline, local_proxies, machine, servers
 from weft_cli.doctor.cluster import Server
 from weft_cli.doctor.machine import Machine
 from weft_cli.doctor.own_process import OwnProcess, find_own_process
 from weft_cli.program import run
-from weft_cli.supervisor import core, status
-from weft_cli.supervisor.status import Status
 from weft_cli.units.state import UnitState
+from weft_instance.supervisor import core, status
+from weft_instance.supervisor.status import Status
 
 pytestmark = pytest.mark.usefixtures("registry")
 CRITICAL = {"Node": "vm1", "CheckID": "c", "Name": "tcp", "Status": "critical", "Output": "refused"}
@@ -198,7 +198,7 @@ def test_frozen_supervisor_is_named_with_its_pid(registry, capsys, monkeypatch):
     registry.answers([CRITICAL], "/v1/health/state/critical")
     with listening(status.socket_address(f"http://{registry.address}", "web", "web")):
         (found,) = problems(capsys, "--token=t")
-    assert found.startswith("the supervisor of web on vm1 is frozen")
+    assert found.startswith("the proxy of web on vm1 is frozen")
     assert found.endswith(f"kill -CONT {os.getpid()}")
 
 

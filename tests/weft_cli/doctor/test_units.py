@@ -7,8 +7,8 @@ import pytest
 
 from tests.support.processes import free_port
 from tests.weft_cli.doctor.findings import HERE, told
+from weft.api_client.client import ApiClient
 from weft.kernel.codes import UNCODED, Code, Coded
-from weft_cli.client.api import ApiClient
 from weft_cli.doctor import units as doctor_units
 from weft_cli.doctor.causes import run_checks
 from weft_cli.doctor.machine import Machine

@@ -2,8 +2,8 @@
 
 import pytest
 
+from weft.api_client.client import ApiClient
 from weft.kernel.errors import UsageError
-from weft_cli.client.api import ApiClient
 from weft_cli.migrate.registries import Registry
 
 

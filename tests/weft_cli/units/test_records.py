@@ -5,15 +5,15 @@ import json
 import pytest
 
 from tests.weft_cli.commands.test_enable import drop_ins, files_of, guarded, machine, operator, units
+from weft.api_client.instances import remove_instance
 from weft.kernel.errors import EnvironmentProblem, Unavailable
 from weft.protocol.supervised import DRAIN_REASON
-from weft_cli.client.instances import remove_instance
 from weft_cli.doctor.remedies import Remedies
 from weft_cli.program import run
-from weft_cli.supervisor.instance import Instance, Registration
-from weft_cli.supervisor.updates import Reply, UpdateOutcome
 from weft_cli.units import records
 from weft_cli.units.settings_files import parse_env_file
+from weft_instance.supervisor.instance import Instance, Registration
+from weft_instance.supervisor.updates import Reply, UpdateOutcome
 
 __all__ = ["guarded", "machine", "operator", "units"]
 pytestmark = pytest.mark.usefixtures("machine", "operator")
@@ -146,7 +146,7 @@ def test_disable_removes_an_instance_that_stayed_for_its_maintenance(operator, s
 def test_disable_without_servers_fails(operator, stopped, monkeypatch, capsys):
     stopped()
     outage = Unavailable("No known Consul servers")
-    monkeypatch.setattr("weft_cli.supervisor.instance.Registration.detect_outage", lambda _: outage)
+    monkeypatch.setattr("weft_instance.supervisor.instance.Registration.detect_outage", lambda _: outage)
     assert run(["disable", "orders"]) == 1
     assert "the catalog may list orders-9001" in capsys.readouterr().err
 

@@ -38,14 +38,6 @@ def machine(monkeypatch):
     [
         ([WARNING, "weft: the join token has expired"], "the join token has expired"),
         (
-            [
-                "weft: port 8443 is taken",
-                "weft: it did not start; see the line above",
-                '{"exit_cause": "child_failed"}',
-            ],
-            "port 8443 is taken",
-        ),
-        (
             ["Traceback (most recent call last):", '  File "x"', "ImportError: no grpc"],
             "ImportError: no grpc",
         ),

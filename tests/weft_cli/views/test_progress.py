@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from weft_cli.client.api import ApiClient, ApiError
+from weft.api_client.client import ApiClient, ApiError
 from weft_cli.program import run
 from weft_cli.views import progress
 from weft_cli.views.output import say

@@ -31,7 +31,7 @@ def instances_on(world: World, host: Host) -> list:
 
 
 def any_process(world: World, draw: random.Random, *, applications: bool = True) -> tuple[Process, str]:
-    """Draws a server, an agent, a supervisor, a sidecar or an application. Calls need only the last three."""
+    """Draws a server, an agent, a runner, a proxy or an application. Calls need only the last three."""
     cluster = draw.choice(world.clusters)
     instance = draw.choice(cluster.instances) if cluster.instances and draw.random() < 0.5 else None
     units = [instance.sidecar, instance.application][: 1 + applications] if instance else cluster.nodes

@@ -1,0 +1,28 @@
+"""What a sidecar needs from the supervisor in its process."""
+
+from typing import Protocol
+
+from weft.identity.credential import Credential
+from weft.protocol.rows import Rows
+
+from .sockets import Sockets
+
+
+class Supervisor(Protocol):
+    """It owns the process: signals, systemd, the ready file, and the start of a successor."""
+
+    @property
+    def credential(self) -> Credential:
+        """With the newest addresses of the servers."""
+
+    @property
+    def rows(self) -> Rows | None:
+        """Those of mesh discovery, or None without it."""
+
+    def lend(self, sockets: Sockets) -> None:
+        """Adds the last sidecar's sockets, just before the listeners start. Only the first call counts."""
+
+    def on_serving(self, admin_address: str) -> None: ...
+
+    def take_back(self) -> None:
+        """Takes the sockets that are `kept`, because the sidecar stops accepting. It may be called again."""

@@ -1,0 +1,20 @@
+"""Sans-IO. The steps of an application's life, which its unit or its runner asks of the supervisor."""
+
+from enum import StrEnum
+
+UPSTREAMS_S = 15.0  # the longest wait for upstreams, since two services may be waiting for each other
+
+
+class Step(StrEnum):
+    GREET = "greet"  # is done once the instance's owner answers
+    AWAIT_UPSTREAMS = "await-upstreams"
+    ADMIT = "admit"  # the application starts
+    DRAIN = "drain"  # it is about to stop
+    # Only a runner asks for these:
+    EXITED = "exited"  # its main process has exited by itself
+    HURRY = "hurry"  # skip the waits for open calls
+    END = "end"  # leave the mesh, and exit
+    # A hot restart:
+    RELOAD = "reload"  # start a successor, which asks for the next two
+    INHERIT = "inherit"
+    TAKE_OVER = "take-over"
