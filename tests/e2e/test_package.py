@@ -226,3 +226,46 @@ def test_an_upgrade_restarts_no_application_and_fails_no_call():
                 host.run("systemctl restart weft-service@orders")
             mesh.until(serve, "the units start by their stored secrets")
             assert processes() == before
+
+
+@pytest.mark.long
+def test_mesh_discovery_and_a_redirect_fail_no_call_in_an_upgrade_and_a_rollback():
+    """Each round calls the address that the view names, and the real one, where nothing listens.
+
+    Like any client of an agent, it keeps the last address while that restarts.
+    """
+    look_up = "curl --silent --max-time 20 127.0.0.1:8510/v1/health/service/orders?passing"
+    pick = """import json, sys; print("{Address}:{Port}".format(**json.load(sys.stdin)[0]["Service"]))"""
+
+    def reload_all():
+        for host, name in ((mesh.back, "orders"), (caller, "web")):
+            host.run("touch agent-away; sleep 1; systemctl restart weft-agent; rm agent-away")
+            host.run(f"systemctl reload weft-service@{name}")
+
+    def version_of_proxy():
+        return caller.run("cat /proc/$(systemctl show --value -p MainPID weft-service@web)/cmdline")
+
+    with hosts(image.make_released) as mesh:
+        mesh.form()
+        caller = mesh.front
+        mesh.weft("intention create web orders")
+        mesh.admit(mesh.back, "orders")
+        mesh.start(mesh.back, "orders", APPLICATION)
+        mesh.back.run("weft enable orders --port 9001 --unit orders")
+        mesh.admit(caller, "web")
+        caller.run("weft enable web --mesh-discovery --discovery-addr 127.0.0.1:8510")
+        caller.run("weft redirect on web --user nobody")
+        folder = caller.run("ls /opt/weft/versions").strip()
+        application = mesh.back.run("systemctl show -p MainPID orders")
+        found = f"[ -e agent-away ] || {look_up} | python3 -c '{pick}' >address; cat address"
+        urls = f'{mesh.back.address}:9001 --output /dev/null "$({found})"'
+        with no_failed_call(caller, urls, "runuser -u nobody --"):
+            for host in mesh.vms:
+                host.run(block("upgrading.md", "Prepare"), timeout_s=INSTALL_S)
+            reload_all()
+            assert f"/{folder}/" not in version_of_proxy()
+            for host in mesh.vms:
+                host.run(block("upgrading.md", "Roll back").replace("VERSION", folder))
+            reload_all()
+            assert f"/{folder}/" in version_of_proxy()
+        assert mesh.back.run("systemctl show -p MainPID orders") == application
