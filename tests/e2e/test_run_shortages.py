@@ -111,6 +111,17 @@ def test_instance_leaves_although_its_proxy_is_struck_in_the_stop(mesh, number):
     assert number != signal.SIGSTOP or re.search(r'"silent_s":[234],', output.whole())
 
 
+def test_first_proxy_is_replaced_if_it_is_told_to_end():
+    with running_dev() as dev:
+        flags = ("--service=web", f"--http-addr={dev.http}", f"--upstream=absent={free_port()}")
+        command = [sys.executable, "-m", "weft", "run", *flags, sidecar_port_flag(), "--", *APPLICATION]
+        with started(command) as (web, output):
+            eventually(lambda: dev.ok("GET", "/v1/catalog/service/web"), "it waits for its upstream")
+            os.kill(sidecar_of(web), signal.SIGTERM)
+            output.expect("sidecar exited; restarting it")
+            assert web.exit_code is None
+
+
 def test_sidecar_returns_and_the_application_lives_although_their_disk_is_read_only(mesh, tmp_path):
     if subprocess.run([*OWN_MOUNTS, "true"], check=False).returncode:
         pytest.skip("this user may not make a mount namespace")
