@@ -36,7 +36,7 @@ def check_statuses(
         steps = [show_journal(node, unit)] if unit else []
         if proxy.status.state == core.IN_SERVICE:
             yield Finding("ok", text)
-        elif proxy.status.state == core.OUT_OF_SERVICE:
+        elif proxy.status.state == core.OUT_OF_SERVICE and not proxy.status.is_fault_of_mesh:
             yield problem(f"{text}; start or fix the application", *steps, explains=_subjects(node, proxy))
         elif proxy.status.state == core.CUT_OFF:
             advice = "let this machine reach the servers' ports, or restart it if its token is refused"

@@ -26,6 +26,7 @@ class Status(msgspec.Struct, frozen=True):
     is_gateway: bool = False
     troubles: tuple[Trouble, ...] = ()
     exposed: tuple[str, ...] = ()  # where the application listens beyond loopback
+    is_fault_of_mesh: bool = False  # `reason` is not the application's failing check
 
     def __str__(self) -> str:
         return f"{self.state}: {' '.join(self.reason.split())}"[:500] if self.reason else self.state

@@ -186,6 +186,13 @@ async def test_supervisor_is_asked_without_a_token(registry, capsys, current, wo
     assert [words in it for it in found] == ([True] if words else [])
 
 
+@pytest.mark.parametrize("is_fault_of_mesh", [False, True])
+async def test_application_is_blamed_only_for_its_own_check(registry, capsys, is_fault_of_mesh):
+    current = Status(core.OUT_OF_SERVICE, "a reason", is_fault_of_mesh=is_fault_of_mesh)
+    (found,) = await doctor_beside(registry, capsys, current)
+    assert ("fix the application" in found) != is_fault_of_mesh
+
+
 def listening(address):
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(address)
