@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+import urllib.error
 import urllib.request
 from contextlib import contextmanager, suppress
 
@@ -52,8 +53,12 @@ def web(dev, folder, **variables):
 
     def call(**headers):
         request = urllib.request.Request(f"http://127.0.0.1:{port}", headers=headers)
-        with suppress(OSError), urllib.request.urlopen(request, timeout=30) as answer:
-            return json.load(answer)
+        with suppress(OSError):
+            try:
+                with urllib.request.urlopen(request, timeout=30) as answer:
+                    return json.load(answer)
+            except urllib.error.HTTPError as refusal:
+                refusal.close()
 
     flags = "--http-addr", dev.http, "--service", "web", f"--upstream=orders={port}", sidecar_port_flag()
     command = [*WEFT, "sidecar", *flags, "--state-dir", str(folder / "web")]

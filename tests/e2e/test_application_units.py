@@ -37,7 +37,9 @@ ExecStop=-/usr/bin/systemctl kill --signal=KILL orders
 [Install]
 WantedBy=multi-user.target
 """
-SITE = "server { listen 8080; location / { proxy_pass http://127.0.0.1:9002; proxy_http_version 1.1; } }"
+SITE = """
+server { listen 127.0.0.1:8080; location / { proxy_pass http://127.0.0.1:9002; proxy_http_version 1.1; } }
+"""
 # Posts without a retry, until SIGTERM. Its last call comes some seconds after that, as a worker's does.
 LOAD = """
 import signal, sys, time, urllib.request

@@ -1,5 +1,6 @@
 """`weft join`, `enable`, `disable` and `leave` on a machine with systemd: set up, and nothing left."""
 
+import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -246,13 +247,12 @@ def test_port_of_mesh_discovery_outlives_the_unit_the_agent_and_the_server(joine
         return joined.run("python3", "-c", ASK, url, stdin=own, check=False)
 
     def found() -> list[str]:
-        return re.findall(
-            r'"Port":(\d+)', get("http://127.0.0.1:8510/v1/health/service/stock?passing&cached")
-        )
+        rows = json.loads(get("http://127.0.0.1:8510/v1/health/service/stock?passing&cached") or "[]")
+        return ["{Address}:{Port}".format(**row["Service"]) for row in rows]
 
     def holds() -> None:
-        eventually(lambda: "Directory listing" in get(f"http://127.0.0.1:{port}/"), "the port leads to stock")
-        assert eventually(found, "the view answers") == [port]
+        eventually(lambda: "Directory listing" in get(f"http://{address}/"), "the address leads to stock")
+        assert eventually(found, "the view answers") == [address]
 
     own = token("cart")
     enable = f"enable cart --token {own} --mesh-discovery --discovery-addr 8510"
@@ -261,8 +261,8 @@ def test_port_of_mesh_discovery_outlives_the_unit_the_agent_and_the_server(joine
     try:
         weft(joined, f"enable stock --port 9011 --token {token('stock')}")
         weft(joined, enable)
-        (port,) = eventually(found, "the view names stock")
-        assert port != "9011" and "unchanged" in weft(joined, enable)
+        (address,) = eventually(found, "the view names stock")
+        assert not address.endswith(":9011") and "unchanged" in weft(joined, enable)
         for words in ("reload weft-service@cart", "restart weft-service@cart", "restart weft-agent"):
             joined.run("systemctl", *words.split())
             holds()

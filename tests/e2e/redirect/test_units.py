@@ -138,5 +138,6 @@ def test_per_user_redirect_covers_all_systemd_units_of_user_until_disabled(machi
 def test_leave_removes_redirect_rules_files_and_interface(machine):
     assert "systemctl restart twin.service" in shell(machine, "weft redirect on web --unit twin")
     shell(machine, f"weft leave --token-file {KEYS}/management.token")
-    assert shell(machine, "nft list ruleset; find /etc -path '*weft*' ! -path '*server*'") == "/etc/weft"
+    others = "! -path '*server*' ! -name 'weft-secrets.*'"  # the machine's server needs those
+    assert shell(machine, f"nft list ruleset; find /etc -path '*weft*' {others}") == "/etc/weft"
     assert "weft0" not in shell(machine, "ip link")
