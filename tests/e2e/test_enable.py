@@ -218,18 +218,12 @@ def test_unix_upstream_admits_only_the_group_of_the_unit(serving: Booted) -> Non
     try:
         assert errors() == ["0", "13"]
         assert "only root" not in weft(serving, enable)
-        inodes = ("stat", "--format=%i", path, path.removesuffix("/orders.sock"))
-        before = serving.run(*inodes)
+        parent = ("stat", "--format=%i", "/run/weft-service")  # which containers mount
+        before = serving.run(*parent), serving.shows("weft-service@web", "MainPID")
         serving.run("systemctl", "kill", "--signal=KILL", "weft-service@web")
-        assert errors() == ["0", "13"]  # the connection waits
-        eventually(
-            lambda: (
-                "in service"
-                in serving.run("systemctl", "status", "weft-service@web", check=False).split("CGroup")[0]
-            ),
-            "it is back",
-        )
-        assert serving.run(*inodes) == before and errors() == ["0", "13"]
+        eventually(lambda: serving.shows("weft-service@web", "MainPID") != before[1], "it has died")
+        eventually(lambda: errors() == ["0", "13"], "the next sidecar listens")
+        assert serving.run(*parent) == before[0]
     finally:
         serving.run("rm", "/etc/systemd/system/weft-service@web.service.d/group.conf")
         serving.run("rmdir", "--ignore-fail-on-non-empty", "/etc/systemd/system/weft-service@web.service.d")

@@ -21,7 +21,6 @@ from ..runner.held_sockets import HOLD_S, REFUSING, HeldSockets
 
 START_S = 10.0  # what the first new sidecar gets at least, if a silent agent has delayed its start
 _STORED = "upstream-"  # how our names in systemd's store begin
-_STORED_UNIX = "unix-"  # follows for a path, which may have characters that a name must not
 
 Store = Callable[[str, Sequence[socket.socket]], None]
 """Replaces the copies of an address's sockets that another process keeps."""
@@ -30,18 +29,15 @@ log = structlog.get_logger(__name__)
 
 
 def store_in_systemd(address: str, sockets: Sequence[socket.socket]) -> None:
-    name = _STORED_UNIX + os.fsencode(address).hex() if address.startswith(UNIX) else address
-    systemd.store(_STORED + name.replace(":", "_"), [listener.fileno() for listener in sockets])
+    if not address.startswith(UNIX):  # systemd removes their directory at a restart
+        systemd.store(_STORED + address.replace(":", "_"), [listener.fileno() for listener in sockets])
 
 
 def stored_by_systemd() -> HeldSockets:
     held = HeldSockets()
     for name, descriptor in systemd.passed_descriptors():
         if name.startswith(_STORED):
-            address = name.removeprefix(_STORED).replace("_", ":")
-            if address.startswith(_STORED_UNIX):
-                address = os.fsdecode(bytes.fromhex(address.removeprefix(_STORED_UNIX)))
-            held.setdefault(address, []).append(adopt(descriptor))
+            held.setdefault(name.removeprefix(_STORED).replace("_", ":"), []).append(adopt(descriptor))
     return held
 
 
@@ -74,9 +70,6 @@ class UpstreamSockets:
         """`held` is what the `store` has of the last process."""
         self._held = held
         self._stored = dict(held)
-        for address in list(held):
-            if address.startswith(UNIX) and not os.path.lexists(address.removeprefix(UNIX)):
-                held.release(address, removes_file=False)  # a stop has removed its file
         self._begin_hold(hold_s)
         self.use_store(store)
 

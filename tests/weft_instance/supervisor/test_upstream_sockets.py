@@ -174,13 +174,12 @@ async def test_unix_socket_follows_its_mode_and_returns_if_its_file_is_deleted(h
     assert not (tmp_path / "db.sock").exists()
 
 
-async def test_systemd_stores_the_sockets_until_they_are_released(held, address, monkeypatch):
+async def test_systemd_stores_the_tcp_sockets_until_they_are_released(held, address, monkeypatch):
     stored = {}
     monkeypatch.setattr(systemd, "store", lambda name, descriptors: stored.update({name: len(descriptors)}))
     held.sockets.use_store(store_in_systemd)
     await held.sidecar(address, workers=2)
-    name = f"unix-{str(address).encode().hex()}" if address.path else f"127.0.0.1_{address.port}"
-    assert stored == {f"upstream-{name}": 1 if address.path else 2}
+    assert stored == ({} if address.path else {f"upstream-127.0.0.1_{address.port}": 2})
     await held.sockets.close(removes_files=True)
     assert not any(stored.values())
 
@@ -202,24 +201,6 @@ async def test_sockets_of_the_last_supervisor_stay_in_systemds_store_unless_they
     sockets.retain({f"127.0.0.1:{wanted}"})
     await sockets.close(removes_files=True, leaves_stored=True)
     assert stored == {f"upstream-127.0.0.1_{unwanted}": 0}
-
-
-@pytest.mark.parametrize("was_stopped", [False, True])
-async def test_stored_unix_socket_is_taken_again_while_it_has_its_file(tmp_path, monkeypatch, was_stopped):
-    stored = {}
-    monkeypatch.setattr(systemd, "store", stored.__setitem__)
-    path = tmp_path / "a_b:c"
-    with socket.create_server(str(path), family=socket.AF_UNIX) as listener:
-        store_in_systemd(f"unix:{path}", [listener])
-        (name,) = stored
-        monkeypatch.setattr(systemd, "passed_descriptors", lambda: [(name, listener.detach())])
-        if was_stopped:
-            path.unlink()
-        sockets = UpstreamSockets(asyncio.Event().wait)
-        sockets.open(store_in_systemd, stored_by_systemd())
-    assert list(sockets.addresses) == [f"unix:{path}"] * (not was_stopped)
-    assert bool(stored[name]) != was_stopped and ":" not in name
-    await sockets.close(removes_files=True)
 
 
 async def test_listener_of_the_view_is_stored_and_never_refuses(held):
