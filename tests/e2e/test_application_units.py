@@ -37,9 +37,7 @@ ExecStop=-/usr/bin/systemctl kill --signal=KILL orders
 [Install]
 WantedBy=multi-user.target
 """
-SITE = """
-server { listen 127.0.0.1:8080; location / { proxy_pass http://127.0.0.1:9002; proxy_http_version 1.1; } }
-"""
+SITE = "server { listen 8080; location / { proxy_pass http://127.0.0.1:9002; proxy_http_version 1.1; } }"
 # Posts without a retry, until SIGTERM. Its last call comes some seconds after that, as a worker's does.
 LOAD = """
 import signal, sys, time, urllib.request
@@ -139,7 +137,7 @@ def set_up(shop):
         vm.run("rm /etc/nginx/sites-enabled/default && systemctl enable --now orders nginx")
         for typed in (
             "orders --port 9001 --unit orders",
-            "web --port 8080 --upstream orders=9002 --unit nginx",
+            "web --port 8080 --public-port 8080 --upstream orders=9002 --unit nginx",
         ):
             assert "unchanged" not in shop.enable(vm, typed)
             assert shop.enable(vm, typed).endswith("\nunchanged\n")
