@@ -219,11 +219,12 @@ def test_unix_upstream_admits_only_the_group_of_the_unit(serving: Booted) -> Non
         assert errors() == ["0", "13"]
         assert "only root" not in weft(serving, enable)
         parent = ("stat", "--format=%i", "/run/weft-service")  # which containers mount
-        before = serving.run(*parent), serving.shows("weft-service@web", "MainPID")
+        inode = serving.run(*parent)
+        pid = serving.shows("weft-service@web", "MainPID")
         serving.run("systemctl", "kill", "--signal=KILL", "weft-service@web")
-        eventually(lambda: serving.shows("weft-service@web", "MainPID") != before[1], "it has died")
+        eventually(lambda: serving.shows("weft-service@web", "MainPID") != pid, "it has died")
         eventually(lambda: errors() == ["0", "13"], "the next sidecar listens")
-        assert serving.run(*parent) == before[0]
+        assert serving.run(*parent) == inode
     finally:
         serving.run("rm", "/etc/systemd/system/weft-service@web.service.d/group.conf")
         serving.run("rmdir", "--ignore-fail-on-non-empty", "/etc/systemd/system/weft-service@web.service.d")

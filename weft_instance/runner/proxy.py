@@ -145,7 +145,7 @@ class Proxy:
         self._on_readable()  # its last words
         self._hang_up()
         self._process = None
-        is_struck = not 0 < code <= SIGNALLED  # by a signal, even one that it has obeyed
+        is_struck = code == 0 or code > SIGNALLED  # it exits with 0 after a stop signal
         may_retry = self.is_needed or self._must_leave or (is_struck and self._starts < STARTS_MAX)
         self._must_leave = False
         if self.gives_up or not may_retry:

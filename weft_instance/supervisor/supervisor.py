@@ -577,9 +577,16 @@ class InstanceSupervisor:
         key = self._credential.instance_key if self._credential else ""
         is_gateway = bool(self._registration.instance.kind)
         troubles = () if self._sidecar.is_serving else TROUBLES.current()  # or else its metrics have them
-        shown, verdict = self._status, self._core.verdict
-        is_ours = shown.reason != verdict.note
-        return Status(shown.state, shown.reason, key, is_gateway, troubles, verdict.exposed, is_ours)
+        verdict = self._core.verdict
+        return Status(
+            self._status.state,
+            self._status.reason,
+            key,
+            is_gateway,
+            troubles,
+            verdict.exposed,
+            is_fault_of_mesh=self._status.reason != verdict.note,
+        )
 
     # --- the ways out ---
 

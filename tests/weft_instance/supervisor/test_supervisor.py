@@ -18,7 +18,7 @@ from weft.protocol.readiness import APP_FROZEN, not_ready_fields
 from weft_instance.supervisor import plan
 from weft_instance.supervisor.application_check import Checks
 from weft_instance.supervisor.claim import Claim
-from weft_instance.supervisor.core import STARTS_MAX, Core
+from weft_instance.supervisor.core import STARTS_MAX, Core, HealthResult
 from weft_instance.supervisor.drain import Drain
 from weft_instance.supervisor.health import Health
 from weft_instance.supervisor.instance import Instance, Registration, Upstream
@@ -81,6 +81,18 @@ async def test_start_of_a_sidecar_is_repeated_only_after_one_has_served(error):
         await supervisor._keep_trying(start, "it fails")
     supervisor._core.on_sidecar_serves(is_credential_old=False)
     await supervisor._keep_trying(start, "it fails")
+
+
+def test_status_blames_the_application_only_for_its_own_check():
+    supervisor = InstanceSupervisor(REGISTRATION, SETTINGS)
+    core = supervisor._core
+    core.on_sidecar_serves(is_credential_old=False)
+    core.on_check(HealthResult(is_healthy=False, note="nothing listens"), 0.0, is_due_to_load=False)
+    supervisor._publish()
+    assert not supervisor._full_status().is_fault_of_mesh
+    core.on_restart_failed("permission denied", is_refusal=True)
+    supervisor._publish()
+    assert supervisor._full_status().is_fault_of_mesh
 
 
 async def test_first_start_ends_with_the_error_of_its_last_sidecar(played):
