@@ -14,9 +14,10 @@ DEADLINE_S = 60
 _FRESH = ("env", "--default-signal")  # the tests may run under nohup, or in the background of a script
 
 SERVER = """
-import os, signal, socket, sys
+import os, signal, socket, sys, time
 def say(text): os.write(1, f"{text}\\n".encode())
 def stop(number, _):
+    time.sleep(float(os.environ.get("STOP_S", 0)))
     say(f"stopped by {signal.Signals(number).name}")
     sys.exit(int(os.environ.get("CODE", 0)))
 for name in ("TERM", "INT"):

@@ -13,9 +13,9 @@ from weft.api_client.client import ApiClient
 from weft_cli import program
 
 
-def run(registry, name, port, host, *flags):
+def run(registry, name, port, host, *flags, stop_s=0):
     ours = (*registry, "--service", name, "--drain-timeout=0", sidecar_port_flag(), f"--port={port}")
-    return started([*WEFT, "run", *ours, *flags, "--", *server(host, port)])
+    return started([*WEFT, "run", *ours, *flags, "--", "env", f"STOP_S={stop_s}", *server(host, port)])
 
 
 def test_open_port_fails_a_start_and_stops_nothing_later(tmp_path, capsys):
@@ -23,7 +23,7 @@ def test_open_port_fails_a_start_and_stops_nothing_later(tmp_path, capsys):
     with running_servers(tmp_path, 1) as cluster, ExitStack() as stack:
         address = cluster.leader().told["http"]
         registry = ("--http-addr", address, "--token", TOKEN)
-        process, output = stack.enter_context(run(registry, "open", refused, "0.0.0.0"))
+        process, output = stack.enter_context(run(registry, "open", refused, "0.0.0.0", stop_s=1))
         serving = [
             stack.enter_context(run(registry, "public", public, "0.0.0.0", f"--public-port={public}")),
             stack.enter_context(run(registry, "later", later, "127.0.0.1")),

@@ -11,6 +11,7 @@ from weft.kernel.errors import EnvironmentProblem
 
 from ..runner.channel import HEARTBEAT_S, Channel, Message
 from ..runner.held_sockets import HeldSockets
+from ..runner.steps import Step
 from .updates import Reply, Request
 
 
@@ -28,6 +29,8 @@ class RunnerLink:
         self._channel = Channel(connection)
         self._messages = asyncio.Queue[Message | None]()
         self._tasks = Tasks()
+        self._has_given_up = False
+        self._application_has_ended = asyncio.Event()
         self.held = HeldSockets()
         self.notes: dict[str, str] = {}
         self.hold_s = 0.0
@@ -41,7 +44,14 @@ class RunnerLink:
         self.notes = greeting["notes"]
         self.hold_s = greeting["hold_s"]
 
+    def give_up(self) -> None:
+        """Has the runner stop the application."""
+        self._has_given_up = True
+        self.send({"gives_up": True})
+
     async def aclose(self) -> None:
+        if self._has_given_up:  # the reason is printed next, and must follow the application's last lines
+            await self._application_has_ended.wait()
         await self._tasks.close()
         loop = asyncio.get_running_loop()
         loop.remove_reader(self._channel.socket.fileno())
@@ -97,7 +107,10 @@ class RunnerLink:
                     self.held.replace(message["held"], sockets)
                 else:
                     self._messages.put_nowait(message)
+                if message.get("step") == Step.END:
+                    self._application_has_ended.set()
         except EOFError:
+            self._application_has_ended.set()
             asyncio.get_running_loop().remove_reader(self._channel.socket.fileno())
             self._messages.put_nowait(None)
 

@@ -166,7 +166,7 @@ class InstanceSupervisor:
         """Has the runner stop the application, because no other supervisor would fare better."""
         self._core.on_giving_up()
         if self._runner:
-            self._runner.send({"gives_up": True})
+            self._runner.give_up()
 
     # --- start ---
 
