@@ -78,7 +78,7 @@ check: $(STAMP)  ## lint and types only
 
 # Lint the forge's workflow and the package's scripts; needs micromamba.
 check-scripts:
-	@tools=$$(.ci/install-tools actionlint=1.7 shellcheck) && "$$tools/actionlint" && "$$tools/shellcheck" release/debian/p*
+	@tools=$$(.ci/install-tools actionlint=1.7 shellcheck) && "$$tools/actionlint" && "$$tools/shellcheck" release/debian/p* weft_instance/shared/*.sh
 
 fmt: setup       ## format and fix what can be fixed
 	@$(PY) -m ruff check --fix . && $(PY) -m ruff format .

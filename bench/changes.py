@@ -82,8 +82,8 @@ def _workload(name: str, sides: Json) -> tuple[str, ...]:
 
 def _figures(found: Json) -> Iterator[tuple[str, str]]:
     if "footprint" in found:
-        for who, usage in sections.footprints(found["footprint"]).items():
-            yield f"Idle: {who}", f"{usage['pss_mb']:.0f} MB, {usage['cpu']:.1f} % of a core"
+        for who, usage in found["footprint"].items():
+            yield f"Idle: {who}", f"{usage['mb']:.0f} MB, {usage['cpu']:.1f} % of a core"
     for name in (fleet_name for fleet_name in FLEETS if fleet_name in found):
         for title, figure in sections.FLEET.items():
             yield f"{FLEETS[name]:,} sidecars. {title}", figure.of(found[name])

@@ -13,7 +13,7 @@ from typing import cast
 
 import uvloop
 
-from sidecar.lifecycle.memory import trim_after_startup
+from weft.host.memory import trim_after_startup
 from weft.identity import tls
 
 from .pair import Pair

@@ -132,7 +132,7 @@ def _fleet(sidecars: int, minutes: float) -> Part:
 
 
 def _footprint(settings: Settings) -> Json:
-    return settings.guard.round(lambda: footprint.measure(1, settings.before, settings.progress))
+    return settings.guard.round(lambda: footprint.measure(settings.before, settings.progress))
 
 
 def _idle_connections(settings: Settings) -> Json:
@@ -203,7 +203,7 @@ def _listed(found: Json) -> str:
 
 # In the order of a run. The footprint comes before the fleets, which leave this process large.
 PARTS: dict[str, Part] = {
-    "footprint": Part(_footprint, footprint.markdown, 1.4, before="instead"),
+    "footprint": Part(_footprint, footprint.markdown, 3.5, before="instead"),
     "connections": Part(_idle_connections, _listed, 0.3, peers=(envoy.version,), before="beside"),
     **{name: _workload(name) for name in WORKLOADS},
     "features": Part(

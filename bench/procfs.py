@@ -1,5 +1,8 @@
 """What the operating system charged to a process (Linux, /proc)."""
 
+import mmap
+import os
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -8,6 +11,7 @@ from .errors import NotReady
 _NS_PER_S = 1e9
 _KB_PER_MB = 1000  # VmRSS is in KiB; figures here are in MB of 10^6 bytes
 _BYTES_PER_KIB = 1024
+_PRESENT_OF_FILE = 1 << 63 | 1 << 61
 
 
 def cpu_s(pid: int) -> float:
@@ -40,9 +44,46 @@ def parse_rss_mb(status: str) -> float:
     return 0.0
 
 
-def pss_mb(pid: int) -> float:
-    """Resident memory in MB, with each shared page divided among its processes. Raises NotReady."""
-    return _field(pid, "smaps_rollup", "Pss:") * _BYTES_PER_KIB / (_KB_PER_MB * 1000)
+def machine_mb(pids: Collection[int]) -> float:
+    """What the processes would take alone on a machine: their anonymous PSS, and each page of a file once.
+
+    The kernel's PSS would fall with each other process that maps the same libraries. Raises NotReady.
+    """
+    anonymous = sum(_field(pid, "smaps_rollup", "Pss_Anon:") for pid in pids) * _BYTES_PER_KIB
+    pages = {page for pid in pids for page in _pages_of_files(pid)}
+    return (anonymous + len(pages) * mmap.PAGESIZE) / (_KB_PER_MB * 1000)
+
+
+def _pages_of_files(pid: int) -> Iterator[tuple[str, str, int]]:
+    """The device, inode and number of each one that is mapped now; see proc_pid_pagemap(5)."""
+    with Path(f"/proc/{pid}/pagemap").open("rb", buffering=0) as pagemap:
+        for span, _, offset, device, inode, *_ in map(
+            str.split, Path(f"/proc/{pid}/maps").read_text().splitlines()
+        ):
+            if inode != "0":
+                start, end = (int(address, 16) // mmap.PAGESIZE for address in span.split("-"))
+                entries = memoryview(os.pread(pagemap.fileno(), (end - start) * 8, start * 8)).cast("Q")
+                for number, entry in enumerate(entries, int(offset, 16) // mmap.PAGESIZE):
+                    if entry & _PRESENT_OF_FILE == _PRESENT_OF_FILE:
+                        yield device, inode, number
+
+
+def is_alive(pid: int) -> bool:
+    return _stat(pid)[:1] not in ([], [b"Z"])
+
+
+def session(leader: int) -> list[int]:
+    """The living processes of a session."""
+    pids = (int(process.name) for process in Path("/proc").glob("[0-9]*"))
+    return [pid for pid in pids if _stat(pid)[3:4] == [b"%d" % leader] and is_alive(pid)]
+
+
+def _stat(pid: int) -> list[bytes]:
+    """The fields after the name, or none if the process is gone."""
+    try:
+        return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return []
 
 
 def wakeups(pid: int) -> int:

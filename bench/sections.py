@@ -16,9 +16,6 @@ from .workloads import HEADLINE, LATENCY, ON_PAGE, WORKLOADS
 
 _PROXIES = ("weft", "envoy", "haproxy")
 _LOWER = "Shorter is better."
-_MACHINE = "agent and services"
-_AGENT = "agent"
-_SERVER = "their server"
 
 
 class Shown(NamedTuple):
@@ -103,27 +100,13 @@ def _ingress(found: Json) -> Shown:
     return _cpu("CPU time of a request in an ingress", found["ingress"], ("weft", "envoy", "nginx"))
 
 
-def footprints(roles: Json) -> dict[str, dict[str, float]]:
-    """Who -> memory and CPU."""
-    keys = ("pss_mb", "cpu")
-    service = {key: (roles[_MACHINE][key] - roles[_AGENT][key]) / footprint.SERVICES for key in keys}
-    return {
-        "one service under `weft run`": service,
-        "an agent": roles[_AGENT],
-        f"an agent and {footprint.SERVICES} services": roles[_MACHINE],
-        "their server": roles[_SERVER],
-    }
-
-
 def _footprint(found: Json) -> Shown:
-    who = footprints(found["footprint"])
-    rows = [(name, f"{usage['pss_mb']:.0f}", f"{usage['cpu']:.1f}") for name, usage in who.items()]
     bars = {
-        name.replace("`", ""): [Bar("", usage["pss_mb"], f"{usage['pss_mb']:.0f} MB")]
-        for name, usage in who.items()
+        name.replace("`", ""): [Bar("", usage["mb"], f"{usage['mb']:.0f} MB")]
+        for name, usage in found["footprint"].items()
     }
-    chart = Chart("Memory of an idle machine", "PSS, without the applications.", bars, has_one_scale=True)
-    return Shown(table(("Idle", "PSS, MB", "% of a core"), rows), chart)
+    chart = Chart("Memory of an idle machine", "Without the applications.", bars, has_one_scale=True)
+    return Shown(footprint.markdown(found["footprint"]), chart)
 
 
 def _connections(found: Json) -> Shown:

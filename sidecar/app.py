@@ -20,14 +20,17 @@ from typing import TYPE_CHECKING, Self
 
 import structlog
 
-from weft.host import open_files, shared_network, systemd
+from weft.host import memory, open_files, shared_network, systemd
+from weft.host.private_socket import PrivateSocket, handover_socket
 from weft.identity import credential as credentials
 from weft.kernel.aio import Tasks
 from weft.kernel.blocking import on_disk, on_disk_or
 from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.event_loop import EventLoop
+from weft.kernel.tenant import TENANT
 from weft.kernel.troubles import is_out_of_space
+from weft.mesh_client import links
 from weft.mesh_client.errors import CredentialRejected, CredentialSuspended, RegistryUnreachable
 from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
@@ -47,7 +50,6 @@ from .control_plane.identity import TlsContexts
 from .control_plane.load_reports import LoadReporter
 from .control_plane.subscription import Subscription, version_of
 from .gateways.placeholder_cert import sign_or_placeholder
-from .lifecycle import memory
 from .lifecycle.handover import Handover, Takeover, inherit_sockets
 from .lifecycle.serving import MakeSwitch, Serving, Switch, make_engine
 from .lifecycle.sockets import Binder, Sockets
@@ -141,7 +143,10 @@ class Sidecar:
         self._state = StateDir(config.state_dir, key) if config.state_dir else None
         self._writer = StateWriter(self._state) if self._state else None
         self._telemetry = Telemetry()
-        self._session = Session(self._credential, config.registry, self._newest_servers, self._save_servers)
+        shared = links.SHARED if TENANT.get() else None
+        self._session = Session(
+            self._credential, config.registry, self._newest_servers, self._save_servers, shared
+        )
         if self._state:
             self._session.begin_with(self._state.load_servers(self._credential))
         sign = partial(sign_or_placeholder, self._session.sign, clock)
@@ -273,10 +278,13 @@ class Sidecar:
 
     # --- another process takes over ---
 
+    def _handover_socket(self, state_dir: Path) -> PrivateSocket:
+        return self._supervisor.handover_socket(state_dir) if self._supervisor else handover_socket(state_dir)
+
     def _inherit_sockets(self) -> Takeover | None:
         if not (self._config.takeover and self._config.state_dir):
             return None
-        takeover = inherit_sockets(self._config.state_dir)
+        takeover = inherit_sockets(self._handover_socket(self._config.state_dir))
         if takeover is None:
             log.info("no running sidecar to take over from", state_dir=str(self._config.state_dir))
         return takeover
@@ -323,7 +331,8 @@ class Sidecar:
         """Called once this process serves. Listens for a successor, and releases the predecessor."""
         if self._config.state_dir is not None:
             succeed = _refuse_reload if self._supervisor else self._successor.run
-            self._handover = Handover(self._config.state_dir, self._sockets, self._on_replaced, succeed)
+            place = self._handover_socket(self._config.state_dir)
+            self._handover = Handover(place, self._sockets, self._on_replaced, succeed)
             self._handover.start()
         if self._takeover is not None:
             self._sockets.take_over()

@@ -14,6 +14,7 @@ from functools import partial
 
 import structlog
 
+from weft.host import memory
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import EnvironmentProblem, PortTaken, WeftError
@@ -26,7 +27,6 @@ from weft.telemetry import logs
 
 from .config.traffic import Address
 from .errors import WorkerLost
-from .lifecycle import memory
 from .lifecycle.serving import Serving, make_engine, status_of
 from .policy.compile import compile_snapshot
 from .policy.worker_limits import divide_limits

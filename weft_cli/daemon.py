@@ -10,7 +10,7 @@ from typing import Protocol
 import orjson
 import structlog
 
-from weft.host import linux, systemd
+from weft.host import linux, memory, systemd
 from weft.host.open_files import raise_limit
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import EnvironmentProblem, WeftError
@@ -66,6 +66,7 @@ async def run[P: Process](
     if process is None:
         return
     collect_and_freeze()  # let the garbage collector skip the objects from start-up, which are long-lived
+    memory.release()
     process.tasks.spawn_loop(collector.run, "garbage collection")
     try:
         loop = asyncio.get_running_loop()

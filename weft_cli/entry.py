@@ -11,7 +11,7 @@ from weft.telemetry import journal
 
 from .process import PROXY_WORDS, print_error, silence_grpc
 
-_DAEMONS = frozenset(("dev", "server", "agent", "run", "sidecar", "gateway"))
+_DAEMONS = frozenset(("dev", "server", "agent", "run", "sidecar", "gateway", "unit"))
 _YOUNG_OBJECTS = 10_000  # allocations between garbage collections; the default of 700 slows imports down
 _YOUNG_COLLECTIONS = 20  # before one of the next generation; more than the imports of a server cause
 

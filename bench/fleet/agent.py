@@ -24,6 +24,7 @@ from weft.mesh_client.session import shuffled
 from weft.pb.agent.v1 import agent_pb2 as pb
 
 from .channel import Channel
+from .connection import Connection
 from .servers import CURVE, FleetServers
 
 SYNC_S = 60.0
@@ -38,6 +39,7 @@ class Agent:
         self.number = number
         self.node = f"vm-{number:05d}"
         self.address = f"127.1.{number >> 8}.{number & 255}"
+        self.proxy = Connection(cluster, self.address)  # the one that its instances share
         self.leased = asyncio.Event()
 
     async def join(self) -> None:

@@ -11,6 +11,7 @@ from google.protobuf.message import Message
 
 from .. import frames
 
+_CANCEL = 8
 _WINDOW = 1 << 30
 _FRAME_BYTES = 16_384
 _FIRST_WINDOW = 65_535
@@ -66,6 +67,9 @@ class Channel(asyncio.Protocol):
         if self._transport.is_closing() or (message := await self._calls[stream][1].get()) is None:
             raise ConnectionError
         return kind.FromString(message)
+
+    def cancel(self, stream: int) -> None:
+        self._write(frames.frame(frames.RST_STREAM, 0, stream, _CANCEL.to_bytes(4)))
 
     def close(self) -> None:
         self._transport.abort()

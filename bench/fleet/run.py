@@ -54,6 +54,7 @@ def measure(
     )
     with tempfile.TemporaryDirectory(prefix="weft-fleet-") as folder, ExitStack() as stack:
         cluster = FleetServers(stack, Path(folder), servers, weft, on_etcd=on_etcd)
+        cluster.shares_proxies = (checkout / "weft_instance/shared").exists()
         return uvloop.run(run())
 
 

@@ -38,6 +38,7 @@ class FleetServers:
         self._stack = stack
         etcd = registry_servers.etcd(stack, folder, 1)[1]["servers"][0] if on_etcd else ""
         self.servers, self.told = registry_servers.weft(stack, folder, size, weft, etcd)
+        self.shares_proxies = True  # a machine's instances have one connection
         self.alive = set(range(size))
         self.killed: list[Child] = []
         self.has_traffic = asyncio.Event()  # until then, the sidecars have nothing to report

@@ -18,12 +18,13 @@ from weft.kernel.backoff import opening_timeout_s
 from weft.mesh_client.heartbeats import GRACE_S, OPENING_S
 from weft.mesh_client.patches import PATCHED, apply_patch
 from weft.mesh_client.renewal import ROTATION_SPREAD_S, backoff_s
-from weft.mesh_client.session import HANDSHAKE_S_MAX, HANDSHAKE_S_MIN, SIGN_TIMEOUT_S, shuffled
+from weft.mesh_client.session import HANDSHAKE_S_MAX, HANDSHAKE_S_MIN, SIGN_TIMEOUT_S
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1.observe_pb2 import Observation, ObservationRequest
-from weft.protocol.features import HEARTBEATS, ON_DEMAND, SERVERS, SIDECAR_FEATURES
+from weft.protocol.features import HEARTBEATS, ON_DEMAND, ONE_HEARTBEAT, SERVERS, SIDECAR_FEATURES
 
 from .agent import CSR_DER, Agent
+from .connection import Connection
 from .servers import FleetServers
 
 SIGN_ATTEMPTS = 60
@@ -58,6 +59,7 @@ class Sidecar:
         self, cluster: FleetServers, service: Service, agent: Agent, slot: int, lists: dict[str, Content]
     ) -> None:
         self._cluster = cluster
+        self._connection = agent.proxy if cluster.shares_proxies else Connection(cluster, agent.address)
         self._slot = slot
         self._lists = lists
         self.service = service
@@ -153,28 +155,31 @@ class Sidecar:
             await asyncio.sleep(backoff_s(failures, random.random()))
 
     async def _follow(self, subscribed: asyncio.Event) -> None:
-        cluster = self._cluster
-        addresses = list(shuffled(self._credential.registry_addresses))
+        addresses = self._credential.registry_addresses
         failures = 0
         while True:
             timeout_s = opening_timeout_s(HANDSHAKE_S_MIN, HANDSHAKE_S_MAX, failures, len(addresses))
             with contextlib.suppress(OSError):
-                self._channel = await cluster.dial(addresses[0], cluster.tls, self.agent.address, timeout_s)
-                with contextlib.closing(self._channel):
-                    await run_until_first(self._subscribe(addresses[0], subscribed), self._report())
+                async with self._connection.use(addresses, timeout_s) as (self._channel, address):
+                    streams = configuration, reports = self._call("Subscribe"), self._call("Observe")
+                    try:
+                        await run_until_first(
+                            self._subscribe(configuration, address, subscribed), self._report(reports)
+                        )
+                    finally:
+                        for stream in streams:
+                            self._channel.cancel(stream)
             failures = 1 if self.server else failures + 1
             self.server = ""
-            cluster.counts["reconnects"] += 1
-            addresses.append(addresses.pop(0))
+            self._cluster.counts["reconnects"] += 1
             await asyncio.sleep(backoff_s(failures, random.random()))
 
-    async def _subscribe(self, address: str, subscribed: asyncio.Event) -> None:
-        stream = self._call("Subscribe")
+    async def _subscribe(self, stream: int, address: str, subscribed: asyncio.Event) -> None:
         called = pb.Called(upstreams=self.service.calls)
         hello = pb.Hello(
             versions=self.versions,
             sidecar_version=__version__,
-            features=(*SIDECAR_FEATURES, ON_DEMAND, HEARTBEATS, SERVERS),
+            features=(*SIDECAR_FEATURES, ON_DEMAND, HEARTBEATS, ONE_HEARTBEAT, SERVERS),
             called=called,
         )
         self._channel.send(stream, pb.SubscribeRequest(hello=hello))
@@ -183,11 +188,15 @@ class Sidecar:
         while True:
             began = now()
             delta = await self._channel.read(stream, pb.Delta)
-            if now() - began > allowed_s and len(self._credential.registry_addresses) > 1:
+            if (
+                now() - max(began, self._connection.heard_at) > allowed_s
+                and len(self._credential.registry_addresses) > 1
+            ):
                 raise ConnectionError("a real sidecar would have left this silent server")
             if delta.servers:
                 continue
             if delta.heartbeat_ms:
+                self._connection.heard_at = now()
                 allowed_s = delta.heartbeat_ms / 1000 + GRACE_S
                 self._channel.send(stream, pb.SubscribeRequest(heartbeat=pb.Heartbeat()))
                 continue
@@ -195,8 +204,7 @@ class Sidecar:
             self.server = address
             subscribed.set()
 
-    async def _report(self) -> None:
-        stream = self._call("Observe")
+    async def _report(self, stream: int) -> None:
         now = asyncio.get_running_loop().time
         pace = (await self._channel.read(stream, ObservationRequest)).pace
 

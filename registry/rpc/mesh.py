@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Any, NoReturn
+from weakref import WeakValueDictionary
 
 import grpc
 import structlog
@@ -20,6 +21,7 @@ from weft.protocol.features import (
     APP_METRICS,
     HEARTBEATS,
     ON_DEMAND,
+    ONE_HEARTBEAT,
     ROWS,
     SERVERS,
     SIDECAR_FEATURES,
@@ -94,6 +96,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
         self._tap_hub = tap_hub
         self._proxies = proxies
         self._streams = {"subscriptions": Counter[str](), "observations": Counter[str]()}
+        self._heartbeats = WeakValueDictionary[str, Heartbeats]()  # by the address of a connection
         self._series = Counter[str]()
         self._tasks = Tasks()
 
@@ -142,22 +145,20 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 if hello.versions:
                     self._aggregator.comeback.on_return()
                 stream = Stream(record, hello, status)
-                features = [name for name in (HEARTBEATS, SERVERS) if name in hello.features]
+                features = [name for name in (HEARTBEATS, ONE_HEARTBEAT, SERVERS) if name in hello.features]
                 del hello  # it lists all of the proxy's resources, and would stay as long as the stream
                 await self._serve(stream, features, context)
         except Exception as error:
             await self._abort(context, error)
 
     async def _serve(self, stream: Stream, features: Container[str], context: Context) -> None:
-        heartbeats = Heartbeats(stream, self.pusher.streams, self._lag, self._aggregator.comeback)
+        heartbeats = Heartbeats(self.pusher.streams, self._lag, self._aggregator.comeback)
+        if ONE_HEARTBEAT in features:
+            heartbeats = self._heartbeats.setdefault(context.peer(), heartbeats)
         announcing = self.announcements.to(stream) if SERVERS in features else nullcontext()
-        with self.pusher.subscribe(stream), announcing:
-            try:
-                if HEARTBEATS in features:
-                    heartbeats.send()
-                await run_until_first(self._write(stream, context), self._read(stream, heartbeats, context))
-            finally:
-                heartbeats.stop()
+        beating = heartbeats.to(stream) if HEARTBEATS in features else nullcontext()
+        with self.pusher.subscribe(stream), announcing, beating:
+            await run_until_first(self._write(stream, context), self._read(stream, heartbeats, context))
 
     async def _write(self, stream: Stream, context: Context) -> None:
         while not isinstance(message := await stream.outbox.get(), Exception):
@@ -181,7 +182,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 case "data_plane":
                     stream.status.set_data_plane(request.data_plane)
                 case "heartbeat":
-                    heartbeats.on_answer(request.heartbeat)
+                    heartbeats.on_answer(stream, request.heartbeat)
                 case _:
                     raise ProtocolViolation(
                         "unexpected message after Hello; expected Ack, Open, Called, DataPlane or Heartbeat"

@@ -572,6 +572,7 @@ class Connection:
         self.out = []
         if written and self.transport is not None and not self.closing:
             self.written += len(written)
+            self.outbox.written += len(written)
             self.transport.write(written)
 
     def fail(self, fault: ConnectionFault) -> None:

@@ -40,7 +40,7 @@ class Outbox:
 
     __slots__ = (
         "_throttled_at", "arm_timer", "batch_started", "buffered", "buffered_max", "call_soon", "clock",
-        "dirty", "due", "flush_scheduled", "free_buffers", "growths", "now", "window_growth",
+        "dirty", "due", "flush_scheduled", "free_buffers", "growths", "now", "window_growth", "written",
     )  # fmt: skip
 
     def __init__(
@@ -59,6 +59,7 @@ class Outbox:
         self.buffered_max = held_max
         self.growths: dict[Stream, Growth] = {}  # streams whose windows may grow
         self.window_growth = 0
+        self.written: float = 0.0  # bytes, ever
         self.due = NEVER  # no request's timer expires before this time
         self.arm_timer: Callable[[float], None] = _noop_timer  # moves the timer to a time before `due`
         self._throttled_at = 0.0  # when the next throttled connection may have a turn

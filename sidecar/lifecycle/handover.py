@@ -13,14 +13,13 @@ import asyncio
 import contextlib
 import errno
 import json
-import os
 import socket
-import struct
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from pathlib import Path
 
 import structlog
 
+from weft.host.private_socket import PrivateSocket
+from weft.host.unix_sockets import peer_uid
 from weft.kernel.aio import Tasks, next_tick
 from weft.kernel.blocking import on_disk_or
 from weft.kernel.errors import DataDirProblem, EnvironmentProblem
@@ -28,17 +27,14 @@ from weft.protocol.releases import too_old
 
 from .sockets import Sockets
 
-NAME = "handover.sock"
 PER_PACKET = 128  # sockets per packet; Linux allows 253, and their names of up to 107 octets must fit too
 PACKET_BYTES_MAX = 64 * 1024
 PACKETS_MAX = 1024
 REPLY_TIMEOUT_S = 5.0  # timeout for the old process's answer, which normally comes at once
 SERVING = b"serving"
-MODE = 0o600
 # A server takes four streams from an instance: one that serves, one that starts, and so many that linger.
 LINGERING_MAX = 2
 POLL_S = 0.5
-_PEER = struct.Struct("3i")  # SO_PEERCRED: pid, uid, gid
 
 NamedSocket = tuple[str, socket.socket]
 # Starts a successor with this environment. Returns only if the successor fails, with the reason.
@@ -51,9 +47,10 @@ class Handover:
     """The old process's side of a hot restart. Calls `taken` once a successor serves, which is final."""
 
     def __init__(
-        self, state_dir: Path, sockets: Sockets, taken: Callable[[], None], succeed: StartSuccessor
+        self, place: PrivateSocket, sockets: Sockets, taken: Callable[[], None], succeed: StartSuccessor
     ) -> None:
-        self._path = state_dir / NAME
+        self._place = place
+        self._path = place.path
         self._sockets = sockets
         self._on_taken_over = taken
         self._succeed = succeed
@@ -65,26 +62,14 @@ class Handover:
 
     def start(self) -> None:
         """Listens for a successor on the handover socket. Raises DataDirProblem."""
-        listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        # Bind a temporary name and rename it, so that the path always leads to a live socket.
-        new = self._path.with_suffix(f".{os.getpid()}")
         try:
-            listener.setblocking(False)
-            before = os.umask(0o777 & ~MODE)
-            try:
-                listener.bind(str(new))
-            finally:
-                os.umask(before)
-            listener.listen(1)
-            new.replace(self._path)
+            listener = self._place.listen()
         except OSError as error:
-            listener.close()
             if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO):
                 log.warning("hot restarts are unavailable", path=str(self._path), error=error.strerror)
                 return
             raise DataDirProblem(
-                f"failed to create {self._path} ({error.strerror or error}); use a --state-dir with a "
-                "path of less than 90 characters on a local disk"
+                f"failed to create {self._path} ({error.strerror}); use a --state-dir on a local disk"
             ) from error
         self._listener = listener
         asyncio.get_running_loop().add_reader(listener.fileno(), self._accept)
@@ -96,7 +81,7 @@ class Handover:
             self._listener = None
             if not self._handed_over:
                 with contextlib.suppress(OSError):
-                    await on_disk_or(None, self._path.parent, self._path.unlink)
+                    await on_disk_or(None, self._path.parent, self._place.remove)
         await self._tasks.close()
 
     async def wait_until_outdated(self) -> None:
@@ -104,11 +89,12 @@ class Handover:
 
         It counts hot restarts by watching the handover socket's file, which each new process replaces.
         """
-        seen: set[tuple[int, int]] = set()
+        seen: list[object] = []
         while len(seen) <= LINGERING_MAX:
             with contextlib.suppress(OSError):
-                if found := await on_disk_or(None, self._path.parent, self._path.stat):
-                    seen.add((found.st_ino, found.st_mtime_ns))
+                found = await on_disk_or(None, self._path.parent, self._place.version)
+                if found and found not in seen[-1:]:
+                    seen.append(found)
             await next_tick(POLL_S)
 
     def _accept(self) -> None:
@@ -117,7 +103,7 @@ class Handover:
             successor, _ = self._listener.accept()
         except OSError:
             return
-        if _uid_of(successor) != os.getuid():  # a second guard, besides the socket's file mode
+        if peer_uid(successor) != self._place.user_id:  # a second guard, besides the socket's file mode
             successor.close()
             return
         successor.setblocking(False)
@@ -183,11 +169,6 @@ async def _receive_packet(peer: socket.socket) -> bytes:
         loop.remove_reader(peer.fileno())
 
 
-def _uid_of(peer: socket.socket) -> int:
-    credentials = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size)
-    return int(_PEER.unpack(credentials)[1])
-
-
 class Takeover:
     """The new process's side of a hot restart. Calling `notify_serving` makes the old process drain."""
 
@@ -205,25 +186,18 @@ class Takeover:
         self._predecessor.close()
 
 
-def connect(state_dir: Path) -> socket.socket | None:
-    """Connects to the sidecar that uses `state_dir`, or returns None. Raises EnvironmentProblem."""
-    predecessor = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    predecessor.settimeout(REPLY_TIMEOUT_S)
+def connect(place: PrivateSocket) -> socket.socket | None:
+    """Connects to the sidecar that listens there, or returns None. Raises EnvironmentProblem."""
     try:
-        predecessor.connect(str(state_dir / NAME))
-    except FileNotFoundError, ConnectionRefusedError:
-        predecessor.close()
-        return None
+        return place.connect(REPLY_TIMEOUT_S)
     except OSError as error:
-        predecessor.close()
-        raise EnvironmentProblem(f"{state_dir / NAME}: {error.strerror or error}") from error
-    return predecessor
+        raise EnvironmentProblem(f"{place.path}: {error.strerror or error}") from error
 
 
-def inherit_sockets(state_dir: Path) -> Takeover | None:
-    """Fetches the sockets of the sidecar of this state directory. Returns None if none runs. Blocks for
+def inherit_sockets(place: PrivateSocket) -> Takeover | None:
+    """Fetches the sockets of the sidecar that listens there. Returns None if none runs. Blocks for
     REPLY_TIMEOUT_S at most. Raises EnvironmentProblem."""
-    predecessor = connect(state_dir)
+    predecessor = connect(place)
     if predecessor is None:
         return None
     try:
@@ -231,7 +205,7 @@ def inherit_sockets(state_dir: Path) -> Takeover | None:
     except (OSError, ValueError, KeyError) as error:
         predecessor.close()
         raise EnvironmentProblem(
-            f"failed to take over the sockets of the sidecar at {state_dir / NAME} ({error}); stop it first"
+            f"failed to take over the sockets of the sidecar at {place.path} ({error}); stop it first"
         ) from error
 
 

@@ -5,6 +5,7 @@ import socket
 from collections.abc import Mapping
 from pathlib import Path
 
+from weft.host.private_socket import handover_socket
 from weft.kernel.errors import EnvironmentProblem
 from weft.protocol.releases import too_old
 
@@ -13,7 +14,7 @@ from .handover import PACKET_BYTES_MAX, REPLY_TIMEOUT_S, SERVING, connect
 
 def reload(state_dir: Path, environment: Mapping[str, str]) -> None:
     """Has the running sidecar replace itself, and waits for that. Raises EnvironmentProblem on failure."""
-    running = connect(state_dir)
+    running = connect(handover_socket(state_dir))
     if running is None:
         raise EnvironmentProblem(f"{state_dir}: no running sidecar uses this state directory")
     with running:

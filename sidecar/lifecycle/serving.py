@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import ConfigError, invariant
+from weft.kernel.tenant import TENANT
 from weft.mesh_client.identity import Svid
 from weft.protocol.rows import NO_ROWS, Rows
 from weft.proxy_rules.usable import InvalidResource
@@ -135,6 +136,8 @@ class Serving:
             raise InvalidResource(
                 "proxy", f"is configured for {snapshot.identity}, but its certificate is for {svid.identity}"
             )
+        if TENANT.get() and _names_unix_socket(snapshot):  # it could be a neighbour's
+            raise InvalidResource("proxy", "has a Unix socket, which a shared proxy does not open")
         if self._rows is not NO_ROWS:
             snapshot = replace(snapshot, rows=self._rows)
         if self.switch is None:
@@ -166,3 +169,8 @@ class Serving:
             return tls_contexts(svid, snapshot.bundles, snapshot.revoked, self._clock, snapshot.peers)
         except ConfigError as error:
             raise InvalidResource("bundle", f"cannot be used: {error}") from error
+
+
+def _names_unix_socket(snapshot: Snapshot) -> bool:
+    listeners = (upstream.listen for upstream in snapshot.upstreams.values())
+    return any(address.path for address in (snapshot.inbound.app, *listeners))

@@ -52,7 +52,8 @@ class Successor:
     `pid` is 0 unless one is starting. `words` is its command line, by default `command()`.
     """
 
-    def __init__(self, words: Sequence[str] = ()) -> None:
+    def __init__(self, words: Sequence[str] = (), stdin: int = subprocess.DEVNULL) -> None:
+        self._stdin = stdin
         self._words = words
         self.pid = 0
 
@@ -62,9 +63,7 @@ class Successor:
             log.warning("hot restart already in progress", pid=self.pid)
             return f"a hot restart is already in progress, in process {self.pid}"
         try:
-            self.pid = await asyncio.to_thread(
-                _start, self._words or command(), merge_environment(environment, os.environ)
-            )
+            self.pid = await self._start(environment)
         except (OSError, ValueError) as error:
             log.error("failed to start the new process; still serving", error=str(error))
             return f"failed to start the new process: {error}"
@@ -75,11 +74,19 @@ class Successor:
                 await wait_for_exit(self.pid)
         except TimeoutError:
             why = f"the new process was not ready within {READY_TIMEOUT_S:g} s"
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(self.pid, signal.SIGKILL)
+            self._kill()
         log.error("hot restart failed; still serving", pid=self.pid, error=why)
         self.pid = 0
         return why
+
+    async def _start(self, environment: Mapping[str, str] | None) -> int:
+        """Returns the pid. Raises OSError or ValueError."""
+        merged = merge_environment(environment, os.environ)
+        return await asyncio.to_thread(start, self._words or command(), merged, self._stdin)
+
+    def _kill(self) -> None:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(self.pid, signal.SIGKILL)
 
 
 def merge_environment(requested: Mapping[str, str] | None, ours: Mapping[str, str]) -> dict[str, str]:
@@ -89,13 +96,13 @@ def merge_environment(requested: Mapping[str, str] | None, ours: Mapping[str, st
     return {name: value for name, value in requested.items() if name not in _OF_MAIN_PROCESS} | own
 
 
-def _start(successor: Sequence[str], environment: Mapping[str, str]) -> int:
+def start(successor: Sequence[str], environment: Mapping[str, str], stdin: int = subprocess.DEVNULL) -> int:
     """Starts the successor and returns its pid. Blocks, so use a thread. Raises OSError or ValueError."""
     environment = without_working_directory(environment)
     read, write = os.pipe()
     try:
         words = [sys.executable, "-ISc", _DETACH, str(write), *successor]
-        subprocess.run(words, pass_fds=[write], stdin=subprocess.DEVNULL, env=environment, check=False)
+        subprocess.run(words, pass_fds=[write], stdin=stdin, env=environment, check=False)
         os.set_blocking(read, False)
         return int(os.read(read, PID_BYTES_MAX))
     finally:

@@ -1,7 +1,9 @@
 """What a sidecar needs from the supervisor in its process."""
 
+from pathlib import Path
 from typing import Protocol
 
+from weft.host.private_socket import PrivateSocket
 from weft.identity.credential import Credential
 from weft.protocol.rows import Rows
 
@@ -18,6 +20,8 @@ class Supervisor(Protocol):
     @property
     def rows(self) -> Rows | None:
         """Those of mesh discovery, or None without it."""
+
+    def handover_socket(self, state_dir: Path) -> PrivateSocket: ...
 
     def lend(self, sockets: Sockets) -> None:
         """Adds the last sidecar's sockets, just before the listeners start. Only the first call counts."""

@@ -17,6 +17,7 @@ from weft.identity.instance_mark import is_of_another_instance
 from weft.identity.svid import UntrustedPeer
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import Unavailable
+from weft.kernel.tenant import TENANT
 from weft.proxy_rules.targets import PENDING_DEFAULT
 
 from .. import errors
@@ -226,6 +227,8 @@ class Connector:
                 self._use_other_connections(endpoint, group)
             return
         group.connecting = True
+        if tenant := TENANT.get():
+            tenant.connections += 1
         self.tasks.spawn(self._connect(endpoint, group), f"connect to {endpoint.key} at {endpoint.address}")
 
     def is_at_limit(self) -> bool:
@@ -234,7 +237,7 @@ class Connector:
 
     def _free_streams(self) -> int:
         """How many more streams may be opened on new connections."""
-        if open_files.is_near_limit():
+        if open_files.is_near_limit(TENANT.get()):
             return 0
         if not self._streams_max:
             return CONNECTIONS_MAX
@@ -249,7 +252,7 @@ class Connector:
         while len(group.pending) > served:
             exchange = next(reversed(group.pending))
             self.dequeue(exchange, endpoint)
-            if open_files.is_near_limit():
+            if open_files.is_near_limit(TENANT.get()):
                 report_fd_limit(self.pool.telemetry)
             else:
                 exchange.conn.report(_FULL.reason, limit=self._streams_max, setting="MaxInboundConnections")

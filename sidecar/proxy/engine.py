@@ -11,6 +11,7 @@ from typing import cast
 
 from weft.kernel.aio import Tasks, time_to_next_tick
 from weft.kernel.clock import Clock
+from weft.kernel.tenant import TENANT
 from weft.protocol.instance_states import State
 from weft.protocol.readiness import APP_FROZEN
 
@@ -69,6 +70,11 @@ TLS_GRACE_S = 0.3  # a drain lasts at least this long, for handshakes at a liste
 EGRESS = "(egress)"  # a listener name that no service can have
 TRANSPARENT = "(transparent)"
 APPLICATION = "the application"  # the name of its pools
+SHARED_BYTES_MAX = 4 * BUFFERED_BYTES_MAX  # for the buffers of all instances of a shared proxy
+SHARE_BYTES_MIN = 16 * 1024 * 1024  # the least `MaxBufferedMB`
+# What takes about as much of the processor:
+REQUESTS_PER_CONNECTION = 5
+BYTES_PER_REQUEST = 32 * 1024
 
 
 class Engine:
@@ -93,6 +99,7 @@ class Engine:
         self._clock = clock
         self._rng = rng
         self._workers = workers
+        self._tenant = TENANT.get()
         self.sinks = sinks or Sinks(telemetry, clock)
         self.sinks.changed = self._update_observer
         self._tasks = Tasks()
@@ -141,6 +148,8 @@ class Engine:
         self._apply(self.snapshot)
         await self._listeners.start(self._listener_specs(self.snapshot))
         self.telemetry.gauge_sources.append(self._add_gauges)
+        if self._tenant:
+            self._tenant.count_work = self._count_work
         self.telemetry.recent.methods.on_evicted = self._clear_plan_caches
         self._tick()
 
@@ -215,7 +224,7 @@ class Engine:
     # --- configuration -------------------------------------------------------------------------------
 
     def _apply(self, snapshot: Snapshot) -> None:
-        self.outbox.buffered_max = (snapshot.held_bytes_max or BUFFERED_BYTES_MAX) // self._workers
+        self._limit_buffers()
         providers = snapshot.inbound.admission.providers.values()
         self._key_sets.configure([*providers, *self._role_jwt_providers(snapshot)])
         old_pools = self._app_ports.configure(snapshot.inbound)
@@ -250,6 +259,11 @@ class Engine:
         for pool in old_pools:
             pool.close()
         self._update_observer()
+
+    def _limit_buffers(self) -> None:
+        own = (self.snapshot.held_bytes_max or BUFFERED_BYTES_MAX) // self._workers
+        share = max(SHARE_BYTES_MIN, self._tenant.share_of(SHARED_BYTES_MAX)) if self._tenant else own
+        self.outbox.buffered_max = min(own, share)
 
     def _clear_plan_caches(self) -> None:
         for manager in self._app_ports.managers():
@@ -416,8 +430,12 @@ class Engine:
         self._timer = asyncio.get_running_loop().call_later(time_to_next_tick(TICK_S), self._tick)
         monotonic = self._clock.monotonic()
         wall = self._clock.wall()
-        for conn in self._connections():
+        for conn in (connections := self._connections()):
             connection_checks.tick(conn, wall, self._tls, self.snapshot.keep_alive_timeout_s)
+        if self._tenant:
+            undetected = sum(len(manager.sniffing) for manager in self._managers())
+            self._tenant.connections = len(connections) + len(self.handshakes) + undetected
+            self._limit_buffers()
         self.telemetry.sees_app_busy.clear()  # a port may be gone
         for port in self._app_ports.managers():
             port.tick(self._tasks, self.snapshot.keep_alive_timeout_s)
@@ -434,6 +452,12 @@ class Engine:
         self._draining_pools = {pool for pool in self._draining_pools if pool.connector.connections()}
         self._listeners.retry_binds()
         self.outbox.flush()
+
+    def _count_work(self) -> float:
+        """Estimates the work so far, in small requests."""
+        requests = sum(series.requests for series in self.telemetry.all_series.values())
+        opened = sum(series.opened for series in self.telemetry.all_connections.values())
+        return requests + opened * REQUESTS_PER_CONNECTION + self.outbox.written / BYTES_PER_REQUEST
 
     def _end_idle_tunnels(self, port: InboundManager) -> None:
         """In a hot restart, only those end that the application has closed."""

@@ -376,6 +376,7 @@ class Http1Downstream(Downstream):
     def write(self, data: bytes) -> None:
         assert self.transport is not None
         self.written += len(data)
+        self.outbox.written += len(data)
         self.transport.write(data)
 
     def _open_windows(self) -> None:

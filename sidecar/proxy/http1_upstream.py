@@ -396,6 +396,7 @@ class Http1Upstream(Upstream):
 
     def write(self, data: bytes) -> None:
         assert self.transport is not None
+        self.outbox.written += len(data)
         self.transport.write(data)
 
     def _write_head(self, encoded: bytes, end: int, parts: list[bytes]) -> None:

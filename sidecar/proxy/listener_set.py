@@ -10,6 +10,7 @@ import structlog
 from weft.host import open_files
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import PortTaken, WeftError
+from weft.kernel.tenant import TENANT
 
 from ..config.snapshot import Address
 from ..lifecycle.sockets import Binder
@@ -131,9 +132,11 @@ class ListenerSet:
 
     def _accept(self, accept: Callable[[], asyncio.BaseProtocol]) -> asyncio.BaseProtocol:
         """Refuses connections near the limit of open files, before the loop drops them silently."""
-        if open_files.is_near_limit():
+        if open_files.is_near_limit(tenant := TENANT.get()):
             report_fd_limit(self._telemetry)
             return Refused()
+        if tenant:
+            tenant.connections += 1
         return accept()
 
     def _on_bind_failed(self, name: str, error: WeftError) -> None:

@@ -9,7 +9,6 @@ The payload holds the signature and then each certificate in DER. Each part has 
 
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import lru_cache
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -75,7 +74,6 @@ def _split_payload(payload: bytes) -> Sequence[bytes]:
     return parts
 
 
-@lru_cache(maxsize=1)
 def _load_key(key_pem: bytes) -> ec.EllipticCurvePrivateKey:
     key = serialization.load_pem_private_key(key_pem, None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)

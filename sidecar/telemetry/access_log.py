@@ -4,15 +4,18 @@ While a write hangs, new lines wait in the bounded queue. SIGHUP reopens the fil
 """
 
 import asyncio
+import contextvars
 import os
 import stat
 import sys
+from functools import partial
 from pathlib import Path
 
 import structlog
 
 from weft.host.disk import check_room
 from weft.kernel.blocking import Threads
+from weft.kernel.tenant import TENANT
 from weft.kernel.troubles import TROUBLES, Part
 from weft.telemetry.output import write_lines
 
@@ -34,9 +37,15 @@ class AccessLog:
         self._lines = lines
         self._telemetry = telemetry
         self._file = _File("")
+        self._ignored = ""
         self._writing: asyncio.Future[bool] | None = None  # the last batch for `_file`
 
     async def set_path(self, path: str) -> None:
+        if path and TENANT.get():  # it could name a neighbour's file
+            if path != self._ignored:
+                log.warning("a shared proxy opens no files; the access log follows here", path=path)
+            self._ignored = path
+            path = ""
         if path != self._file.path:
             self._start_batch()
             self._file.close()
@@ -89,7 +98,8 @@ class _File:
 
     def write(self, text: bytes) -> asyncio.Future[bool]:
         """Appends `text` in the file's thread. The future's result is whether the write succeeded."""
-        return asyncio.get_running_loop().run_in_executor(self._thread, self._write, text)
+        write = partial(contextvars.copy_context().run, self._write, text)  # as the same tenant
+        return asyncio.get_running_loop().run_in_executor(self._thread, write)
 
     def close(self) -> None:
         """Closes the file after the writes so far. A later write opens it again."""
@@ -99,7 +109,8 @@ class _File:
     def _write(self, text: bytes) -> bool:
         try:
             with TROUBLES.watch(Part.LOG, self._name):
-                descriptor = self._open() if self.path else sys.stdout.fileno()
+                standard = tenant.output if (tenant := TENANT.get()) else sys.stdout
+                descriptor = self._open() if self.path else standard.fileno()
                 if self.path and stat.S_ISREG(os.fstat(descriptor).st_mode):
                     check_room(Path(self.path).parent, len(text))
                 write_lines(descriptor, text)

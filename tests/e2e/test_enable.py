@@ -168,7 +168,7 @@ def test_rerunning_weft_enable_with_bad_options_leaves_sidecar_running(serving: 
 
 def test_rerunning_weft_enable_applies_new_settings_without_unit_restart(serving: Booted) -> None:
     before, usual = serving.shows("weft-service@web", "MainPID"), "enable web --upstream shop=9004"
-    more = f"{usual} --upstream stock@west=9005 --upstream bills=/run/weft-service/web/bills --meta 'a=b c'"
+    more = f"{usual} --upstream stock@west=9005 --meta 'a=b c'"
     assert [weft(serving, more).endswith("unchanged") for _ in range(2)] == [False, True]
     assert serving.run("ss", "-Hlnt", "sport = 9005") and is_called(serving)
     serving.run("cp", f"{KEYS}/management.token", "/etc/weft/services/web.token")
@@ -177,9 +177,36 @@ def test_rerunning_weft_enable_applies_new_settings_without_unit_restart(serving
     assert "its local secret" in weft(serving, f"{usual} --token-file {KEYS}/management.token 2>&1")
     assert "a management token" not in weft(serving, "doctor --http-addr 127.0.0.1:9500 || true")
     assert not serving.run("ss", "-Hlnt", "sport = 9005") and is_called(serving)
-    assert "cannot listen on unix:/usr/x" in weft(serving, f"{usual} --upstream bills=/usr/x 2>&1 || true")
     assert weft(serving, usual).endswith("unchanged")
     assert serving.shows("weft-service@web", "MainPID") == before
+    assert "port 9004 is in use" in weft(serving, "enable shop --port 9003 --upstream web=9004 2>&1 || true")
+
+
+def test_service_moves_out_of_the_shared_proxy_and_back_with_its_log_and_status(serving: Booted) -> None:
+    def main_process() -> str:
+        return serving.run("cat", f"/proc/{serving.shows('weft-service@web', 'MainPID')}/comm")
+
+    def log() -> str:
+        return serving.run("journalctl", "-o", "cat", "-u", "weft-service@web")
+
+    usual = "enable web --upstream shop=9004"
+    listener = serving.run("ss", "-Hlnte", "sport = 9004").split("ino:")[1].split()[0]
+    assert main_process() == "sh" and '"in service"' in log() and "svc/shop" not in log()
+    assert "unchanged" not in weft(serving, "enable web --proxy none")
+    assert main_process() != "sh" and is_called(serving) and weft(serving, usual).endswith("unchanged")
+    before = serving.shows("weft-service@web", "MainPID")
+    weft(serving, f"{usual} --upstream bills=/run/weft-service/web/bills")
+    assert "cannot listen on unix:/usr/x" in weft(serving, f"{usual} --upstream bills=/usr/x 2>&1 || true")
+    assert serving.shows("weft-service@web", "MainPID") == before
+    assert "a Unix socket" in weft(serving, "enable web --proxy main 2>&1 || true")
+    assert [weft(serving, f"{usual} --proxy main").endswith("unchanged") for _ in range(2)] == [False, True]
+    assert main_process() == "sh" and is_called(serving)
+    eventually(lambda: serving.shows("weft-service@web", "StatusText") == "in service", "systemd hears it")
+    proxy = serving.shows("weft-proxy@main", "MainPID")
+    serving.run("systemctl", "kill", "--signal=KILL", "weft-proxy@main")
+    eventually(lambda: serving.shows("weft-proxy@main", "MainPID") not in (proxy, "0"), "it starts again")
+    eventually(lambda: is_whole(serving), "the mesh is whole again")
+    assert f"ino:{listener} " in serving.run("ss", "-Hlnte", "sport = 9004")
 
 
 @pytest.mark.long
@@ -302,7 +329,7 @@ def test_services_and_gateways_restart_while_the_servers_are_down(serving: Boote
 
 def test_sidecars_follow_server_port_change_without_restart(serving: Booted) -> None:
     def processes() -> list[str]:
-        pids = [serving.shows(unit, "MainPID") for unit in PROXIES]
+        pids = [serving.shows(unit, "MainPID") for unit in (*PROXIES, "weft-proxy@main")]
         return [serving.run("cat", f"/proc/{pid}/task/{pid}/children") for pid in pids]
 
     before = processes()

@@ -29,6 +29,7 @@ from tests.support.data_plane import resources as make
 from tests.support.data_plane.fake_registry import FakeRegistry
 from tests.support.identity.pki import Domain
 from tests.support.waiting import until
+from weft.host.private_socket import handover_socket
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import PortTaken
 from weft.mesh_client.errors import CredentialRejected, CredentialSuspended
@@ -168,7 +169,7 @@ async def test_replaced_sidecar_gets_time_for_accepted_calls(
 ) -> None:
     async with start(state=True, drain_s=drain_s) as running:
         await running.ready()
-        takeover = await asyncio.to_thread(inherit_sockets, tmp_path / "state")
+        takeover = await asyncio.to_thread(inherit_sockets, handover_socket(tmp_path / "state"))
         takeover.notify_serving(linger_s)
         takeover.close()
         for _, inherited in takeover.sockets:

@@ -14,6 +14,7 @@ from weft_cli.program import root
 
 UNITS = sorted((PROJECT / "systemd").glob("*.service"))
 REDIRECT = PROJECT / "systemd/weft-redirect@.service"
+PROXY = PROJECT / "systemd/weft-proxy@.service"
 STEPS = [PROJECT / f"systemd/weft-{name}.service" for name in ("secrets", "traffic@", "upstreams@")]
 DAEMONS = [it for it in UNITS if it not in STEPS]
 EXPOSURE_MAX = "30"  # of 100; 0 is nothing exposed
@@ -27,14 +28,14 @@ def settings(unit: Path) -> dict[str, str]:
 
 
 def test_each_process_has_systemd_unit() -> None:
-    names = ["agent", "gateway@", "redirect@", "server", "service@", "sidecar@"]
+    names = ["agent", "gateway@", "proxy@", "redirect@", "server", "service@", "sidecar@"]
     assert [unit.name for unit in DAEMONS] == [f"weft-{name}.service" for name in names]
 
 
 @pytest.mark.peer("systemd-analyze")
 def test_units_pass_systemd_analyze_verify(tmp_path: Path) -> None:
     copies = []
-    for unit in (*UNITS, *(PROJECT / "systemd").glob("*.target"), PROJECT / "systemd/weft-secrets.path"):
+    for unit in (*UNITS, *(it for it in (PROJECT / "systemd").glob("weft-*") if it not in UNITS)):
         copy = tmp_path / unit.name.replace("@", "@web-1")
         copy.write_text(unit.read_text().replace(PROGRAM, "/bin/true"))
         copies.append(str(copy))
@@ -65,7 +66,9 @@ def test_redirect_unit_has_only_cap_net_admin_and_no_ip_sockets() -> None:
     assert said["RestrictAddressFamilies"] == "AF_UNIX AF_NETLINK"
 
 
-@pytest.mark.parametrize("unit", [it for it in DAEMONS if it != REDIRECT], ids=lambda unit: str(unit.name))
+@pytest.mark.parametrize(
+    "unit", [it for it in DAEMONS if it not in (REDIRECT, PROXY)], ids=lambda unit: str(unit.name)
+)
 def test_unit_has_required_service_settings(unit: Path) -> None:
     said = settings(unit)
     wanted = {"Type": "notify", "DynamicUser": "yes", "NoNewPrivileges": "yes", "CapabilityBoundingSet": ""}
@@ -73,7 +76,9 @@ def test_unit_has_required_service_settings(unit: Path) -> None:
     assert {"WatchdogSec", "LoadCredential", "StateDirectory", "TimeoutStopSec", "ExecReload"} <= said.keys()
 
 
-@pytest.mark.parametrize("unit", [it for it in DAEMONS if it != REDIRECT], ids=lambda unit: str(unit.name))
+@pytest.mark.parametrize(
+    "unit", [it for it in DAEMONS if it not in (REDIRECT, PROXY)], ids=lambda unit: str(unit.name)
+)
 def test_unit_allows_netlink_and_a_busy_log_and_needs_no_user_namespace(unit: Path) -> None:
     said = settings(unit)
     assert "AF_NETLINK" in said["RestrictAddressFamilies"].split()
@@ -81,7 +86,16 @@ def test_unit_allows_netlink_and_a_busy_log_and_needs_no_user_namespace(unit: Pa
     assert "PrivateUsers" not in said
 
 
-@pytest.mark.parametrize("name", ["agent", "gateway@", "service@", "sidecar@"])
+def test_shared_proxy_has_the_sandbox_of_a_service_and_is_found_frozen_sooner() -> None:
+    units = proxy, service = PROXY, PROJECT / "systemd/weft-service@.service"
+    ours, theirs = (
+        unit.read_text().partition("# Sandboxing")[2].partition("\n[Install]")[0] for unit in units
+    )
+    assert ours == theirs and settings(proxy)["DynamicUser"] == "yes"
+    assert settings(proxy)["WatchdogSec"] < settings(service)["WatchdogSec"]
+
+
+@pytest.mark.parametrize("name", ["agent", "gateway@", "proxy@", "service@", "sidecar@"])
 def test_unit_stops_before_its_machines_server(name: str) -> None:
     lines = (PROJECT / f"systemd/weft-{name}.service").read_text().splitlines()
     assert any("weft-server.service" in line.split() for line in lines if line.startswith("After="))

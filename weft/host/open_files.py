@@ -4,6 +4,10 @@ import os
 import resource
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from ..kernel.tenant import Tenant
 
 FILES_MAX = 1 << 20  # Linux's default for fs.nr_open
 SPARE_FILES = 64  # descriptors reserved for registry connections, state files and logs
@@ -32,11 +36,16 @@ def limit() -> int:
     return FILES_MAX if soft == resource.RLIM_INFINITY else soft
 
 
-def is_near_limit() -> bool:
-    """Whether at most SPARE_FILES descriptors are left. Opens one to learn the lowest free number."""
+def is_near_limit(tenant: Tenant | None = None) -> bool:
+    """Whether a further connection must be refused: at most SPARE_FILES descriptors are left, or only those
+    that are kept for other tenants. Opens one to learn the lowest free number."""
     try:
         lowest = os.eventfd(0)
     except OSError:
         return True
     os.close(lowest)
-    return lowest >= limit() - SPARE_FILES
+    whole = limit()
+    # The lower half is for whoever comes first. Each tenant has an equal share of the upper one.
+    if lowest >= whole // 2 and tenant and tenant.connections >= tenant.share_of(whole // 2):
+        return True
+    return lowest >= whole - SPARE_FILES

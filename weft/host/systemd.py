@@ -55,6 +55,15 @@ def _send(address: str, message: bytes, descriptors: Sequence[int], timeout_s: f
     return True
 
 
+def open_notify_socket() -> int | None:
+    """Returns a descriptor on which each write is a message to systemd, or None without one."""
+    address = os.environ.get("NOTIFY_SOCKET", "")
+    with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.connect(re.sub("^@", "\0", address))
+        return manager.detach()
+    return None
+
+
 def has_store() -> bool:
     """Whether the unit has a file descriptor store, whose content systemd passes to the next main process."""
     return os.environ.get("FDSTORE", "0") != "0"

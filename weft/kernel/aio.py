@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from contextvars import Context
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -160,6 +161,11 @@ async def run_until_first(*works: Coroutine[Any, Any, Any]) -> None:
             errors = [error for task in ended if (error := task.exception())]
     if errors:
         raise errors[0]
+
+
+async def cancel_all(is_chosen: Callable[[Context], bool]) -> None:
+    """Ends the tasks that have such a context, whoever owns them."""
+    await _cancel_and_wait({task for task in asyncio.all_tasks() if is_chosen(task.get_context())})
 
 
 async def _cancel_and_wait(running: set[asyncio.Task[Any]]) -> None:

@@ -12,10 +12,10 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 from typing import Any
-from weakref import WeakSet
+from weakref import WeakSet, WeakValueDictionary
 
 from .addresses import is_ip
 from .troubles import SLOW_S, TROUBLES, Part
@@ -105,9 +105,11 @@ def wait_for_calls() -> None:
         time.sleep(EXIT_S / 100)
 
 
-@cache
-def _thread_of(_directory: Path) -> Threads:
-    return Threads(1)
+_disk_threads = WeakValueDictionary[Path, Threads]()  # each lives as long as its thread
+
+
+def _thread_of(directory: Path) -> Threads:
+    return _disk_threads.get(directory) or _disk_threads.setdefault(directory, Threads(1))
 
 
 def on_disk[T](directory: Path, work: Callable[..., T], *args: Any) -> asyncio.Future[T]:

@@ -12,13 +12,13 @@ import uvloop
 
 from .blocking import Threads, look_up
 
-_shared = Threads(32)  # for `asyncio.to_thread`
-
 
 class EventLoop(uvloop.Loop):
+    threads = Threads(32)  # for `asyncio.to_thread`
+
     async def getaddrinfo(self, host: Any, port: Any, **options: int) -> list[Any]:
         addresses = await asyncio.wrap_future(look_up(host, port, **options))
         return list(addresses)  # a copy, because callers share the answer
 
     def run_in_executor(self, executor: Any, work: Callable[..., Any], *args: Any) -> Any:  # type: ignore[override]
-        return super().run_in_executor(executor or _shared, work, *args)
+        return super().run_in_executor(executor or self.threads, work, *args)

@@ -16,6 +16,7 @@ import structlog
 from .blocking import Threads, on_disk_or
 from .errors import EnvironmentProblem
 from .files import atomic_write, write_private
+from .tenant import TENANT
 from .troubles import TROUBLES, Part, is_out_of_space
 
 log = structlog.get_logger(__name__)
@@ -154,7 +155,8 @@ _savers: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[Path, Saver]] = WeakK
 
 def saver_of(directory: Path) -> Saver:
     """The one Saver of `directory`. All writers share it, so that one `flush` covers them all."""
-    savers = _savers.setdefault(asyncio.get_running_loop(), {})
+    tenant = TENANT.get()
+    savers = tenant.savers if tenant else _savers.setdefault(asyncio.get_running_loop(), {})
     return savers.get(directory) or savers.setdefault(directory, Saver(directory))
 
 

@@ -12,6 +12,8 @@ from contextlib import contextmanager
 from enum import StrEnum
 from typing import NamedTuple
 
+from .tenant import TENANT
+
 SLOW_S = 1.0  # a call is slow once it has taken this long
 HUNG_S = 5.0  # a call hangs while it exceeds this
 SLOW_KEPT_S = 15.0  # how long one slow call is reported
@@ -28,6 +30,7 @@ class Part(StrEnum):
     JWKS = "jwks"  # the remote keys of a JWT provider
     TASK = "task"  # a background loop that has failed, and is started again
     PROCESS = "process"  # the process itself, as other processes see it
+    PROXY = "proxy"  # a shared one; the instance that keeps it busiest reports that it is behind
 
 
 class Fault(StrEnum):
@@ -60,7 +63,7 @@ class Troubles:
         self._open: dict[object, tuple[Part, str, float]] = {}
         self._slow: dict[Part, tuple[str, float]] = {}
         self._full: set[tuple[Part, str]] = set()
-        self._by_source: dict[object, list[Trouble]] = {}
+        self._by_source: dict[object, tuple[object, list[Trouble]]] = {}  # with the tenant
 
     @contextmanager
     def watch(self, part: Part, subject: str = "", *, tracks_space: bool = True) -> Iterator[None]:
@@ -92,11 +95,14 @@ class Troubles:
                     self._slow[part] = subject, self._now()
 
     def set_for(self, source: object, troubles: Iterable[Trouble]) -> None:
-        """Replaces the faults that are reported for `source`, such as a worker process."""
+        """Replaces the faults that are reported for `source`, such as a worker process.
+
+        Only the current tenant sees them. Those of a disk, a log or the resolver are common to all.
+        """
         with self._lock:
             self._by_source.pop(source, None)
             if rows := list(troubles):
-                self._by_source[source] = rows
+                self._by_source[source] = TENANT.get(), rows
 
     def current(self) -> tuple[Trouble, ...]:
         """Returns the worst fault of each part."""
@@ -107,7 +113,8 @@ class Troubles:
             ]
             hung = [(part, subject) for part, subject, began in self._open.values() if now - began >= HUNG_S]
             by_fault = (Fault.SLOW, slow), (Fault.FULL, sorted(self._full)), (Fault.HUNG, hung)
-            found = [trouble for rows in self._by_source.values() for trouble in rows]
+            ours = (rows for tenant, rows in self._by_source.values() if tenant in (None, TENANT.get()))
+            found = [trouble for rows in ours for trouble in rows]
         found += (Trouble(part, fault, subject) for fault, rows in by_fault for part, subject in rows)
         worst = {trouble.part: trouble for fault in Fault for trouble in found if trouble.fault == fault}
         return tuple(sorted(worst.values()))

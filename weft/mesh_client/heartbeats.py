@@ -36,7 +36,12 @@ class Watchdog:
         self._silent_s = 0.0
         self.is_listening = True
         if heartbeat_ms:
-            self._allowed_s = heartbeat_ms / 1000 + GRACE_S
+            self.on_heartbeat(heartbeat_ms)
+
+    def on_heartbeat(self, heartbeat_ms: int) -> None:
+        """It may have come on another stream of the connection."""
+        self._silent_s = 0.0
+        self._allowed_s = heartbeat_ms / 1000 + GRACE_S
 
     async def wait_for_silence(self, can_move: Callable[[], Awaitable[bool]] | None = None) -> None:
         """Returns once the server has been silent for too long, and `can_move`, if given, returns True."""

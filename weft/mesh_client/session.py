@@ -12,6 +12,7 @@ import grpc
 import grpc.aio
 
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc, observe_pb2
+from weft.pb.mesh.v1.trouble_pb2 import Trouble
 
 from ..host.own_address import has_address_changed, is_local_address, own_address
 from ..identity.credential import ADDRESSES_MAX, SUSPENDED, Credential, is_server_address
@@ -24,12 +25,13 @@ from ..kernel.errors import ConfigError
 from ..kernel.limits import CONFIG_MESSAGE_BYTES_MAX
 from ..kernel.outgoing.channels import handshake_timeout, open_channel
 from ..kernel.timestamps import rfc3339
-from ..protocol.features import HEARTBEATS, SERVERS
+from ..protocol.features import HEARTBEATS, ONE_HEARTBEAT, SERVERS
 from ..protocol.lineage import METADATA_KEY as LINEAGE_KEY
 from ..protocol.lineage import Lineage
 from . import PROBLEMS_MAX
 from .errors import CallBroken, CredentialRejected, CredentialSuspended, RegistryUnreachable
 from .heartbeats import Watchdog, own_troubles
+from .links import Link, Links
 from .patches import apply_patch
 from .server_list import ServerList
 
@@ -42,6 +44,7 @@ HANDSHAKE_S_MAX = 8.0
 CLOSE_GRACE_S = 1.0  # lets the other calls of a failed channel end with their own error
 DETAIL_CHARS_MAX = 300
 ADDRESS_POLL_S = 1.0  # how often to check for a new local IP; a proxy is unreachable until it notices one
+TROUBLES_POLL_S = 1.0
 _OUTDATED = ("certificate has expired", "certificate is not yet valid")  # gRPC's TLS error texts
 Resources = Mapping[str, mesh_pb2.Resource]
 
@@ -72,6 +75,8 @@ class Session:
     `newest` returns the addresses that another source knows now, or (). They replace those in the credential.
     If `addresses` are given, the session uses only these, in their order.
 
+    Sessions with the same `shared` links prefer the same server, and have one connection to it.
+
     Every call raises RegistryUnreachable, or CredentialRejected if the registry refuses the credential.
     """
 
@@ -81,7 +86,10 @@ class Session:
         addresses: Sequence[str] = (),
         newest: Callable[[], Awaitable[Sequence[str]]] | None = None,
         on_servers: Callable[[tuple[str, ...]], None] = lambda _: None,
+        shared: Links | None = None,
     ) -> None:
+        self._links = shared or Links()
+        self._is_shared = shared is not None
         self._has_fixed_addresses = bool(addresses)
         self._newest = None if addresses else newest
         self._on_servers = on_servers
@@ -93,7 +101,10 @@ class Session:
         self._servers = ServerList((), lambda: 0.0, time.monotonic())  # it keeps the order that it is given
         self._use_servers(self._given)
         self.address = self._given[0]
-        self._channel: grpc.aio.Channel | None = None
+        self._tried: set[str] = set()  # the servers that have failed since the last delta
+        self._link: Link | None = None
+        self._calls: set[grpc.aio.Call] = set()
+        self._reported: list[Trouble] = []
         self._outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] | None = None  # None unless subscribed
         self._failed_openings = 0  # subscriptions in a row to which no server responded
         self._failed_dials = 0  # channels in a row that never connected
@@ -115,9 +126,15 @@ class Session:
         """Switches to the next server, and closes the current channel. With only one server, it stays."""
         await self._read_newest()
         self._servers.mark_failed(self.address, time.monotonic())
-        if (address := self._servers.addresses[0]) != self.address:
+        self._tried.add(self.address)
+        if (address := self._usual_address() or self._servers.addresses[0]) != self.address:
             self.address = address
             await self.close()
+            self._links.chosen[self] = self._root, self.address
+
+    def _usual_address(self) -> str:
+        usual = self._links.usual_addresses(self._root)
+        return next((it for it in usual if it in self._servers.addresses and it not in self._tried), "")
 
     async def _read_newest(self) -> None:
         newest = tuple(await self._newest()) if self._newest else ()
@@ -146,16 +163,21 @@ class Session:
         self._servers.update(addresses, time.monotonic())
 
     async def close(self) -> None:
-        channel, self._channel = self._channel, None
-        if channel is not None:
-            await channel.close(grace=None)
+        """Ends this session's calls. A later call connects again."""
+        self._links.chosen.pop(self, None)
+        for call in list(self._calls):
+            call.cancel()
+        link, self._link = self._link, None
+        if link is not None:
+            await self._links.release(link)
 
     async def sign(self, csr_der: bytes) -> mesh_pb2.SignCertificateResponse:
         request = mesh_pb2.SignCertificateRequest(csr_der=csr_der)
-        async with self._handle_errors():
-            return await self._stub().SignCertificate(
-                request, timeout=SIGN_TIMEOUT_S, metadata=self._metadata
-            )
+        link = self._connect()
+        stub = mesh_pb2_grpc.MeshStub(link.channel)
+        call = stub.SignCertificate(request, timeout=SIGN_TIMEOUT_S, metadata=self._metadata)
+        async with self._handle_errors(link, call):
+            return await call
 
     async def subscribe(
         self, hello: mesh_pb2.Hello, take: Callable[[mesh_pb2.Delta], Awaitable[mesh_pb2.Ack]]
@@ -164,19 +186,24 @@ class Session:
         outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] = asyncio.Queue()
         first = mesh_pb2.SubscribeRequest(hello=hello)
         first.hello.features.append(HEARTBEATS)
+        if self._is_shared:
+            first.hello.features.append(ONE_HEARTBEAT)
         if not self._has_fixed_addresses:
             first.hello.features.append(SERVERS)
         outbox.put_nowait(first)
         tasks = Tasks()
         watchdog = Watchdog(self._failed_openings)
         self._outbox = outbox
-        address = self.address
-        tasks.spawn_loop(self._close_on_address_change, "local address watcher")
+        link = self._connect()
+        tasks.spawn_loop(partial(self._close_on_address_change, link), "local address watcher")
         tasks.spawn_loop(partial(self._close_on_silence, watchdog), "heartbeat watcher")
+        if self._is_shared:
+            tasks.spawn_loop(self._report_troubles, "reports of troubles")
         try:
-            async with self._stream(self._stub().Subscribe, _iterate_queue(outbox)) as stream:
+            async with self._stream(link, "Subscribe", _iterate_queue(outbox)) as stream:
                 headers = await stream.initial_metadata()
                 watchdog.on_open()
+                link.watchdogs.add(watchdog)
                 self._lineage = self._lineage.after_meeting(Lineage.parse(str(headers.get(LINEAGE_KEY, ""))))
                 async for delta in stream:
                     if delta.servers:
@@ -184,18 +211,22 @@ class Session:
                         continue
                     self._failed_dials = 0
                     self._failed_openings = 0
+                    self._tried.clear()
                     watchdog.is_listening = False
                     outbox.put_nowait(await self._answer(delta, take))
                     watchdog.on_message(delta.heartbeat_ms)
+                    for other in link.watchdogs if delta.heartbeat_ms else ():
+                        other.on_heartbeat(delta.heartbeat_ms)
         except RegistryUnreachable:
             if not watchdog.has_fired:
                 raise
             self._failed_openings += 1
-            raise RegistryUnreachable(f"registry {address} is connected, but does not respond") from None
+            raise RegistryUnreachable(f"registry {link.address} is connected, but does not respond") from None
         finally:
             self._outbox = None
+            link.watchdogs.discard(watchdog)
             await tasks.close()
-        raise RegistryUnreachable(f"registry {address} ended the stream")
+        raise RegistryUnreachable(f"registry {link.address} ended the stream")
 
     async def _answer(
         self, delta: mesh_pb2.Delta, take: Callable[[mesh_pb2.Delta], Awaitable[mesh_pb2.Ack]]
@@ -207,13 +238,21 @@ class Session:
         return mesh_pb2.SubscribeRequest(ack=ack)
 
     def _heartbeat(self) -> mesh_pb2.SubscribeRequest:
-        heartbeat = mesh_pb2.Heartbeat(troubles=own_troubles(), has_unsaved_rules=self.has_unsaved_rules())
+        self._reported = own_troubles()
+        heartbeat = mesh_pb2.Heartbeat(troubles=self._reported, has_unsaved_rules=self.has_unsaved_rules())
         return mesh_pb2.SubscribeRequest(heartbeat=heartbeat)
 
     def report_saved(self) -> None:
         """Tells the server at once that the rules are on the disk, because a command may wait for that."""
         if self._outbox is not None:
             self._outbox.put_nowait(self._heartbeat())
+
+    async def _report_troubles(self) -> None:
+        """The server's heartbeats may go to the other sessions."""
+        while True:
+            await next_tick(TROUBLES_POLL_S)
+            if self._outbox is not None and own_troubles() != self._reported:
+                self._outbox.put_nowait(self._heartbeat())
 
     async def _close_on_silence(self, watchdog: Watchdog) -> None:
         """Closes the stream when the server has been silent for too long, and another server is known.
@@ -228,14 +267,14 @@ class Session:
         await watchdog.wait_for_silence(can_move)
         await self.close()
 
-    async def _close_on_address_change(self) -> None:
+    async def _close_on_address_change(self, link: Link) -> None:
         """Closes the channel when this machine's IP address changes. gRPC would take 15 s to notice."""
-        server = self.address
+        server = link.address
         with suppress(ConfigError):  # raised if there is no route to the server; the call then fails anyway
             own = await asyncio.to_thread(own_address, (server,))
             while is_local_address(own) or not await asyncio.to_thread(has_address_changed, own, server):
                 await next_tick(ADDRESS_POLL_S)
-            await self.close()
+            await self._links.close(link)
 
     async def observe(
         self,
@@ -246,7 +285,7 @@ class Session:
 
         When the iterator ends, the server reads the remaining messages and ends the stream.
         """
-        async with self._stream(self._stub().Observe, observations) as stream:
+        async with self._stream(self._connect(), "Observe", observations) as stream:
             async for request in stream:
                 on_request(request)
         raise RegistryUnreachable(f"registry {self.address} ended the stream")
@@ -263,55 +302,62 @@ class Session:
         if self._outbox is not None:
             self._outbox.put_nowait(mesh_pb2.SubscribeRequest(data_plane=data_plane))
 
-    def _stub(self) -> mesh_pb2_grpc.MeshAsyncStub:
-        if self._channel is None:
-            pinned = grpc.ssl_channel_credentials(root_certificates=self._root)
-            timeout_s = opening_timeout_s(
-                HANDSHAKE_S_MIN, HANDSHAKE_S_MAX, self._failed_dials, len(self._servers.addresses)
-            )
-            self._channel = open_channel(self.address, pinned, (*_OPTIONS, handshake_timeout(timeout_s)))
-        return mesh_pb2_grpc.MeshStub(self._channel)
+    def _connect(self) -> Link:
+        if self not in self._links.chosen:
+            self.address = self._usual_address() or self.address
+            self._links.chosen[self] = self._root, self.address
+        if self._link is None or not self._link.is_open:
+            self._link = self._links.take(self._root, self.address, self._dial)
+        return self._link
+
+    def _dial(self) -> grpc.aio.Channel:
+        pinned = grpc.ssl_channel_credentials(root_certificates=self._root)
+        timeout_s = opening_timeout_s(
+            HANDSHAKE_S_MIN, HANDSHAKE_S_MAX, self._failed_dials, len(self._servers.addresses)
+        )
+        return open_channel(self.address, pinned, (*_OPTIONS, handshake_timeout(timeout_s)))
 
     @asynccontextmanager
-    async def _stream(self, method: Any, messages: AsyncIterator[Any]) -> AsyncIterator[Any]:
+    async def _stream(self, link: Link, method: str, messages: AsyncIterator[Any]) -> AsyncIterator[Any]:
         """Opens a bidirectional call, and sends the messages from a task of its own. If grpc.aio got the
         iterator, it would keep waiting on it after the call has ended."""
-        stream = method(metadata=self._metadata)
+        stream = getattr(mesh_pb2_grpc.MeshStub(link.channel), method)(metadata=self._metadata)
         tasks = Tasks()
         tasks.spawn(_send(stream, messages), "registry stream writer")
         try:
-            async with self._handle_errors():
+            async with self._handle_errors(link, stream):
                 yield stream
         finally:
             stream.cancel()
             await tasks.close()
 
     @asynccontextmanager
-    async def _handle_errors(self) -> AsyncIterator[None]:
-        address = self.address
+    async def _handle_errors(self, link: Link, call: grpc.aio.Call) -> AsyncIterator[None]:
+        address = link.address
+        self._calls.add(call)
         try:
             yield
         except grpc.aio.AioRpcError as error:
             if _is_cancelled():  # grpc.aio lost the cancellation while it started the call
                 raise asyncio.CancelledError from None
-            await self._drop_failed_channel()
+            await self._drop_if_failed(link)
             raise _from_rpc_error(error, address) from None
         except asyncio.CancelledError:
             if _is_cancelled():
                 raise
             # This task was not cancelled: `next_address` or `close` closed the call's channel.
             raise RegistryUnreachable(f"registry {address}: this client closed the connection") from None
+        finally:
+            self._calls.discard(call)
 
-    async def _drop_failed_channel(self) -> None:
+    async def _drop_if_failed(self, link: Link) -> None:
         """Closes and forgets the channel if it is in TRANSIENT_FAILURE, and counts a failed dial.
 
         gRPC would go on dialling by itself, without the pauses that protect a starting server.
         """
-        channel = self._channel
-        if channel and channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
-            self._channel = None
+        if link.is_open and link.channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
             self._failed_dials += 1
-            await channel.close(grace=CLOSE_GRACE_S)
+            await self._links.close(link, CLOSE_GRACE_S)
 
 
 def shuffled(addresses: Sequence[str]) -> tuple[str, ...]:

@@ -17,6 +17,7 @@ ON_DEMAND = "on-demand"  # it reports the upstreams that it calls; the others' e
 ROWS = "rows"  # its application calls rows of the catalog, so it needs all ports and the likenesses
 ADDRESSES = "addresses"  # its redirect catches the real addresses of instances; it needs ROWS too
 HEARTBEATS = "heartbeats"  # the server may send heartbeats between deltas
+ONE_HEARTBEAT = "one-heartbeat"  # one for all streams of its connection that have this feature is enough
 SERVERS = "servers"  # the server may announce the servers' addresses between deltas
 
 SIDECAR_FEATURES = frozenset((TRANSPARENT, SHEDDING, METHOD_REPORTS, METRICS))

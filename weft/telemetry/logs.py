@@ -8,9 +8,11 @@ from typing import Any, TextIO
 
 import orjson
 import structlog
+from structlog.processors import NAME_TO_LEVEL
 from structlog.typing import EventDict, Processor, WrappedLogger
 
 from ..kernel.escape import printable, printable_json
+from ..kernel.tenant import TENANT
 from . import journal, output
 from .log_feed import FEED
 
@@ -28,16 +30,20 @@ _SECRET_TEXT = re.compile(
 _add_time = structlog.processors.TimeStamper(fmt="iso", utc=True)
 
 
-def configure(level: str = "info", stream: TextIO | None = None, style: str = "auto") -> None:
+def configure(
+    level: str = "info", stream: TextIO | None = None, style: str = "auto", *, has_tenants: bool = False
+) -> None:
     """Sets up structlog, and the standard library's logging (aiohttp, asyncio, grpc) to match. Call it once,
     at start-up. `level` is debug, info, warning or error; `style` is auto, text or json. From then on, no
-    write to standard output or error blocks."""
+    write to standard output or error blocks. With `has_tenants`, each has its own output and level."""
     render = _renderer((stream or sys.stderr).isatty(), style)
     if journal.is_journal(stream or sys.stderr):
         render = partial(_render_for_journal, render)
     if stream is None:
         journal.mark_crashes()
         output.queue_standard_streams(partial(_dropped_notice, render))
+    if has_tenants:
+        sys.stdout, sys.stderr = output.ByTenant(sys.stdout), output.ByTenant(sys.stderr)
     out = stream or sys.stderr
     threshold = getattr(logging, level.upper())
     shared: list[Processor] = [
@@ -49,8 +55,8 @@ def configure(level: str = "info", stream: TextIO | None = None, style: str = "a
     # Redaction comes after them, so that it covers tracebacks too.
     ending: list[Processor] = [structlog.processors.format_exc_info, redact, FEED, render]
     structlog.configure(
-        processors=[*shared, *ending],
-        wrapper_class=structlog.make_filtering_bound_logger(threshold),
+        processors=[*[partial(_drop_below_level, threshold)] * has_tenants, *shared, *ending],
+        wrapper_class=structlog.make_filtering_bound_logger(logging.DEBUG if has_tenants else threshold),
         logger_factory=structlog.PrintLoggerFactory(out),
         cache_logger_on_first_use=stream is None,
     )
@@ -63,6 +69,19 @@ def configure(level: str = "info", stream: TextIO | None = None, style: str = "a
         )
     )
     logging.basicConfig(handlers=[handler], level=max(threshold, logging.WARNING), force=True)
+
+
+def open_output(descriptor: int, name: str) -> TextIO:
+    """Returns a stream for a tenant, which never blocks. It owns the descriptor, and `output.end` ends it."""
+    render = partial(_render_for_journal, _renderer(False, "json"))
+    return output.open_queued(descriptor, name, partial(_dropped_notice, render))
+
+
+def _drop_below_level(threshold: int, _logger: WrappedLogger, method: str, event: EventDict) -> EventDict:
+    tenant = TENANT.get()
+    if NAME_TO_LEVEL[method] < (tenant.log_level if tenant else threshold):
+        raise structlog.DropEvent
+    return event
 
 
 def _dropped_notice(render: Processor, count: int) -> str:

@@ -5,6 +5,7 @@ blocking, because O_NONBLOCK would also apply to each program that shares them, 
 """
 
 import atexit
+import contextlib
 import errno
 import io
 import os
@@ -13,10 +14,12 @@ import signal
 import sys
 import threading
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, TextIO
 
+from ..kernel.tenant import TENANT
 from ..kernel.troubles import TROUBLES, Part
 
 QUEUED_BYTES_MAX = 1024 * 1024  # per output
@@ -132,6 +135,36 @@ def _split_at_line_ends(text: bytes) -> Iterator[bytes]:
         end = text.rfind(b"\n", at, at + WRITE_BYTES_MAX) + 1 or text.find(b"\n", at) + 1 or len(text)
         yield text[at:end]
         at = end
+
+
+class ByTenant(io.TextIOBase):
+    """Stands in for standard output or error, and passes a tenant's text to that one's own output."""
+
+    def __init__(self, common: TextIO) -> None:
+        self._common = common
+
+    def write(self, text: str) -> int:
+        stream = tenant.output if (tenant := TENANT.get()) else self._common
+        return (self._common if stream.closed else stream).write(text)
+
+    def fileno(self) -> int:
+        return self._common.fileno()
+
+
+def open_queued(descriptor: int, name: str, notice: Notice) -> TextIO:
+    """The descriptor's number stays taken while any thread has the stream, and so might still write to it."""
+    weakref.finalize(output := QueuedOutput(descriptor, name, notice), os.close, descriptor)
+    return io.TextIOWrapper(output, "utf-8", "backslashreplace", line_buffering=True)
+
+
+def end(stream: TextIO) -> None:
+    """Ends a stream of `open_queued` for its reader. Blocks for DRAIN_S at most."""
+    output = stream.buffer
+    assert isinstance(output, QueuedOutput)
+    output.drain(DRAIN_S)
+    stream.close()
+    with contextlib.suppress(OSError), open(os.devnull, "wb") as nowhere:  # noqa: PTH123
+        os.dup2(nowhere.fileno(), output.fileno(), inheritable=False)
 
 
 _outputs: list[QueuedOutput] = []

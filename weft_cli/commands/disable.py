@@ -4,7 +4,7 @@ import click
 
 from weft.kernel.errors import EnvironmentProblem
 
-from ..units import application, records, redirects, systemd
+from ..units import application, proxies, records, redirects, systemd
 from ..views.output import report, takes_format
 from . import enable_maintenance
 
@@ -43,5 +43,6 @@ def _disable(record: records.Record) -> str:
     doubt = enable_maintenance.deregister(record)
     if record.key in redirects.configured_ports():
         redirects.turn_off(record.key, keeps_sidecar=False)
+    proxies.remove(record.key)
     systemd.remove(*systemd.sidecar_files(record.key))
     return doubt

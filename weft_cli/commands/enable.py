@@ -14,7 +14,7 @@ from weft.api_client.client import ApiClient, ApiError, is_local
 from weft.api_client.dev_mesh import is_dev_mesh
 from weft.host.listening import listeners
 from weft.host.own_address import address_family
-from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
+from weft.kernel.errors import EnvironmentProblem, Unavailable, UsageError, WeftError
 
 from ..client.api_options import lazy_api_options, reject_cluster_flag
 from ..client.permissions import may_run
@@ -24,11 +24,11 @@ from ..options.discovery import discovery_address, discovery_options
 from ..options.instance import build_checks, build_instance, parse_upstream
 from ..options.metrics import metrics_options, metrics_variables
 from ..options.redirect import validate_service_name
-from ..units import application, records, service_token, systemd
+from ..units import application, proxies, records, service_token, systemd
 from ..units.settings_files import parse_env_file, with_variables
 from ..units.state import state_of
 from ..views.output import report, say, takes_format
-from . import enable_maintenance, sidecar
+from . import enable_maintenance, enable_proxy, sidecar
 from .join import require_member
 
 if TYPE_CHECKING:
@@ -67,6 +67,12 @@ orders listens on port 9001 and calls billing at 127.0.0.1:9002:
     help="The program's systemd service. It then starts after its sidecar, and at a boot after its "
     "upstreams. It is drained before it stops, and stops before the sidecar at a shutdown.",
 )
+@click.option(
+    "--proxy",
+    metavar="NAME",
+    help="The shared proxy that runs the sidecar, or `none` for a process of its own. Later runs keep it. "
+    "With no other flag than --id, it only moves an enabled instance.  [default: main]",
+)
 @meta_option
 @check_options
 @public_port_option
@@ -78,6 +84,7 @@ def command(
     service: str,
     upstream: tuple[str, ...],
     unit: str | None,
+    proxy: str | None,
     connect: Callable[[], ApiClient],
     form: str,
     **params: Any,
@@ -88,6 +95,8 @@ def command(
     Run it again with all flags to change them: only a change of the default port, --id, --http-addr,
     --mesh-discovery, --discovery-addr, --metrics-path or --metrics-port restarts the sidecar. Your own lines
     in the file stay. If nothing differs, the command prints the line `unchanged`.
+
+    A new service joins the machine's shared proxy, weft-proxy@main, unless it needs a process of its own.
 
     A run with new values for two of --port, --id and --unit adds a further instance of NAME. Its files and
     its unit are called NAME@ID.
@@ -109,6 +118,10 @@ def command(
     instance_id = params["id"] and require_single_word(params["id"], "--id")
     unit = application.real_name(unit) if unit else None
     siblings = records.of_service(service)
+    if proxy is not None:
+        proxies.validate_name(proxy)
+        if siblings and _given_flags() <= {"proxy", "id", "form"}:
+            return _only_move(siblings, instance_id, proxy, form)
     record = records.find(siblings, instance_id, params["port"] or 0, unit or "")
     model = record or next(iter(siblings), None)  # a new instance starts with a sibling's registry and token
     api = _select_registry(reject_cluster_flag(connect()), model.registry if model else "")
@@ -132,6 +145,8 @@ def command(
     systemd.require_runnable(systemd.SIDECAR)
     if unit:
         application.check(unit)
+    others = [sibling.key for sibling in siblings if sibling.key != key]
+    proxies.require_apart(proxy or proxies.NONE, others)
     _require_registry(api)
     require_member(api)
     _require_loopback(api, key, set(instance.ports) - build_checks(params).public_ports)
@@ -143,10 +158,18 @@ def command(
     choice = service_token.choose(api, service, stored, is_flag)
     as_service = api.with_token(choice.secret)
     try:
+        if not record:
+            proxies.assign(key, proxy or proxies.default_beside(others))
+        elif any(
+            upstream.socket_path for upstream in instance.upstreams
+        ):  # or else that would take a restart
+            enable_proxy.move(key, proxies.NONE)
         with enable_maintenance.carried_over(record, as_service, instance):
             has_changed = _apply(as_service, key, instance, variables)
     except WeftError:
         service_token.discard(api, choice)
+        if not record:
+            proxies.assign(key, proxies.NONE)
         raise
     if choice.message:
         say(choice.message, err=True)
@@ -155,8 +178,41 @@ def command(
         before = f"{record.id} at port {record.port}" if record.port else record.id
         say(f"warning: this replaces {before}; a second instance needs its own --id and --port", err=True)
     has_changed |= _set_application(key, unit)
-    facts = {"Service": service, "ID": instance.id}
-    report(f"Enabled: {service}, as {instance.id}", has_changed=has_changed, form=form, facts=facts)
+    if record and proxy:
+        has_changed |= enable_proxy.move(key, proxy)
+    if has_changed:
+        enable_proxy.explain(key)
+    return _report(service, instance.id, form, has_changed=has_changed)
+
+
+def _report(service: str, instance_id: str, form: str, *, has_changed: bool) -> None:
+    facts = {"Service": service, "ID": instance_id}
+    report(f"Enabled: {service}, as {instance_id}", has_changed=has_changed, form=form, facts=facts)
+
+
+def _given_flags() -> set[str]:
+    context = click.get_current_context()
+    names = (str(param.name) for param in context.command.params if isinstance(param, click.Option))
+    return {name for name in names if context.get_parameter_source(name) is ParameterSource.COMMANDLINE}
+
+
+def _only_move(instances: list[records.Record], instance_id: str, proxy: str, form: str) -> None:
+    systemd.require()
+    chosen = [record for record in instances if instance_id in ("", record.id)]
+    if len(chosen) != 1:
+        ids = ", ".join(record.id for record in instances)
+        raise UsageError(f"give the --id of the instance that shall move; these are enabled: {ids}")
+    (record,) = chosen
+    proxies.require_apart(proxy, [other.key for other in instances if other != record])
+    _report(record.service, record.id, form, has_changed=enable_proxy.move(record.key, proxy))
+
+
+def _sidecar_user(key: str) -> int | None:
+    """The user of the process that has the instance's sockets."""
+    from weft_instance.redirect.machine import owner_of
+
+    name = enable_proxy.where(key)[0]
+    return owner_of(SIDECAR_RUNTIME / key if name == proxies.NONE else proxies.RUNTIME / name)
 
 
 def _stored_variables(key: str) -> dict[str, str]:
@@ -250,13 +306,12 @@ def _require_registry(api: ApiClient) -> None:
 
 def _require_loopback(api: ApiClient, key: str, ports: set[int]) -> None:
     """Raises EnvironmentProblem if the application listens beyond loopback on one of `ports`."""
-    from weft_instance.redirect.machine import owner_of
     from weft_instance.supervisor import exposure
     from weft_instance.supervisor.application_check import exposed_addresses
     from weft_instance.supervisor.plaintext_ports import ALL_ADDRESSES
 
     # The running sidecar may have the same port at the machine's address, as in permissive mode.
-    sidecar_uid = owner_of(SIDECAR_RUNTIME / key)
+    sidecar_uid = _sidecar_user(key)
     of_sidecar = frozenset(
         listener.inode
         for port in ports
@@ -297,7 +352,7 @@ def _validate_env_file(path: Path, text: str) -> None:
 
 def _require_free_ports(upstreams: tuple[Upstream, ...], key: str, old: str) -> None:
     """Raises EnvironmentProblem if an upstream port is taken. Skips ports that the running sidecar holds."""
-    from weft_instance.redirect.machine import listener_uid, owner_of
+    from weft_instance.redirect.machine import listener_uid
 
     held = set()
     for text in old.split():
@@ -312,11 +367,24 @@ def _require_free_ports(upstreams: tuple[Upstream, ...], key: str, old: str) -> 
             socket.create_server((host, port), family=address_family(host)).close()
         except OSError:
             # The file may be behind the sidecar, as after an interrupted command.
-            if (uid := listener_uid(port)) and uid == owner_of(SIDECAR_RUNTIME / key):
+            if (
+                (uid := listener_uid(port))
+                and uid == _sidecar_user(key)
+                and port not in _ports_of_others(key)
+            ):
                 continue
             raise EnvironmentProblem(
                 f"port {port} is in use: choose another upstream port; nothing has changed"
             ) from None
+
+
+def _ports_of_others(key: str) -> set[int]:
+    texts = (
+        _stored_variables(other.key).get("WEFT_UPSTREAM", "")
+        for other in records.enabled()
+        if other.key != key
+    )
+    return {int(port) for port in re.findall(r"[=:]([0-9]{1,5})(?!\S)", " ".join(texts))}
 
 
 def _start(key: str, files: dict[Path, str], *, restart: bool) -> bool:

@@ -13,7 +13,7 @@ from weft.kernel.errors import WeftError
 from weft_instance.redirect import nft
 
 from ..client.api_options import lazy_api_options, reject_cluster_flag
-from ..units import application, records, redirects, systemd
+from ..units import application, proxies, records, redirects, systemd
 from ..units.state import weft_units
 from ..views.output import report, say, takes_format
 from . import enable_maintenance, redirect_names
@@ -44,6 +44,7 @@ def command(connect: Callable[[], ApiClient], form: str) -> None:
     for record in instances:
         application.detach(record.key)
     systemd.stop(*_proxy_units())
+    proxies.stop_all()
     for record in instances:
         if has_server() or (record.registry and not is_local(record.registry)):  # others go with the node
             enable_maintenance.end(record)
@@ -85,7 +86,14 @@ def _remove_redirects() -> None:
 
 def _remove_files() -> None:
     settings = systemd.SETTINGS
-    names: tuple[str, ...] = ("weft-agent", "weft-redirect", "weft-traffic", "weft-upstreams", *PROXIES)
+    names: tuple[str, ...] = (
+        "weft-agent",
+        "weft-proxy",
+        "weft-redirect",
+        "weft-traffic",
+        "weft-upstreams",
+        *PROXIES,
+    )
     if not has_server():
         names += ("weft-secrets",)
     units = [path for name in names for path in systemd.UNITS.glob(f"{name}[.@]*")]

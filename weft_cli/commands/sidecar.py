@@ -73,6 +73,12 @@ option is also read from the environment: WEFT_CREDENTIAL, WEFT_REGISTRY, and so
     "process gets this command's environment. The command waits until the new process serves. If "
     "that process fails, the command fails and the old sidecar keeps serving.",
 )
+@click.option(
+    "--proxy-socket",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Hand the instance of --service to the shared proxy at this socket. `weft enable` sets it.",
+)
 @lazy_api_options
 def command(
     credential: Path | None,

@@ -112,6 +112,16 @@ def renew_secrets() -> None:
         raise EnvironmentProblem(f"failed to check the local secret of {'; '.join(problems)}")
 
 
+@command.command("serve-proxy")
+@_state_dir
+@click.argument("runtime_dir", type=click.Path(path_type=Path))
+def serve_proxy(state_dir: Path, runtime_dir: Path) -> None:
+    """Run a shared proxy, whose listening socket is the standard input. STATE_DIR is its own."""
+    from . import unit_proxy
+
+    unit_proxy.serve(state_dir, runtime_dir)
+
+
 def _repeat(state_dir: Path, step: Step, absent_s: float, unfinished_s: float) -> str:
     """Sends `step` to the supervisor until it is done. Returns "" then, or else why it is not done.
 

@@ -15,6 +15,7 @@ LOG = "log"
 RESOLVER = "resolver"
 REPLICA = "replica"
 PROCESS = "process"
+PROXY = "proxy"
 ETCD = "etcd"
 JWKS = "jwks"
 TASK = "task"
@@ -129,6 +130,14 @@ def _part_finding(worst: Report, who: str, *, is_lagging: bool) -> Finding:
             "that is not cached get 401; the log names the cause, such as a missing https_proxy"
         )
         step = Step(node, "journalctl --no-pager -u 'weft-*' --grep 'failed to fetch JWKS' -n 5")
+    elif (part, fault) == (PROXY, BEHIND):
+        proxy, _, key = worst.subject.partition("/")
+        service = key.partition("@")[0]
+        text = (
+            f"the shared proxy {proxy} on {node} is overloaded, which slows all of its services; "
+            f"{worst.instance} is the busiest, so give it a process of its own"
+        )
+        step = Step(node, f"weft enable {quote(service)} --id {quote(worst.instance)} --proxy none")
     elif (part, fault) == (TASK, FAILING):
         text = f"a background task of {who} on {node} has failed, and is being retried: {worst.subject}"
         step = Step(node, "journalctl --no-pager -u 'weft-*' --grep 'background task' -n 5")

@@ -34,7 +34,7 @@ from .discovery import discovery_address, discovery_options
 from .metrics import metrics_variables
 from .redirect import listener_options, parse_catch_addresses
 from .sidecar import sidecar_config
-from .sidecar_environment import restrict_own_environment, warn_of_ignored
+from .sidecar_environment import restrict_own_environment, surroundings, warn_of_ignored
 
 if TYPE_CHECKING:
     from weft.api_client.client import ApiClient
@@ -115,6 +115,11 @@ def supervise(api: ApiClient, instance: Instance, params: Mapping[str, Any]) -> 
     """Registers the instance, and runs its sidecar until a signal. Raises WeftError."""
     linux.check_kernel()  # first, because the imports need Linux
     settings = build_settings(api, params)
+    obstacle = ""
+    if address := params.get("proxy_socket"):
+        from weft_instance.shared.attach import attach
+
+        obstacle = attach(address, api, instance, settings, params, surroundings(os.environ))
     inherited = dict(os.environ)
     restrict_own_environment()
     silence_grpc()
@@ -124,7 +129,7 @@ def supervise(api: ApiClient, instance: Instance, params: Mapping[str, Any]) -> 
 
     logs.configure(params["log_level"], style=params["log_format"])
     warn_of_ignored(inherited)
-    run(api, instance, settings, partial(_reparse_options, api, params))
+    run(api, instance, settings, partial(reparse_options, api, params), obstacle)
     return 0
 
 
@@ -134,7 +139,7 @@ def build_settings(api: ApiClient, params: Mapping[str, Any]) -> Settings:
     return Settings(sidecar_config(params), build_checks(params), discovery_address(params, api.registry))
 
 
-def _reparse_options(
+def reparse_options(
     api: ApiClient, params: Mapping[str, Any], running: Instance, variables: Mapping[str, str]
 ) -> tuple[Instance, Checks] | None:
     """Returns the instance and checks that result if the WEFT_* `variables` override the options `params`.

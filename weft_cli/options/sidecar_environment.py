@@ -5,21 +5,24 @@ application's do. OpenTelemetry's exporter would send the application's API key 
 the sidecar gets only the variables below, and those that the operator has set for it.
 """
 
+import hashlib
 import os
 import re
 from collections.abc import Mapping
 
 OWN_PREFIX = "WEFT_SIDECAR_ENV_"  # followed by the name under which the sidecar sees the variable
 
+_OF_SYSTEMD = (
+    *("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", "MAINPID", "SYSTEMD_EXEC_PID", "INVOCATION_ID"),
+    *("JOURNAL_STREAM", "CREDENTIALS_DIRECTORY", "FDSTORE", "LISTEN_(PID|FDS|FDNAMES)"),
+)
 _ALLOWED_PATTERNS = (
     "WEFT_.*",
     "XDG_STATE_HOME",  # where `weft login` saves its token
     # the process, the C library and Python
     *("PATH", "HOME", "USER", "LOGNAME", "TMPDIR", "TEMP", "TMP", "TZ", "TZDIR", "LANG", "LANGUAGE", "LC_.*"),
     *("TERM", "NO_COLOR", "FORCE_COLOR", "LD_.*", "MALLOC_.*", "GLIBC_TUNABLES", "PYTHON.*"),
-    # systemd
-    *("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", "MAINPID", "SYSTEMD_EXEC_PID", "INVOCATION_ID"),
-    *("JOURNAL_STREAM", "CREDENTIALS_DIRECTORY", "FDSTORE", "LISTEN_(PID|FDS|FDNAMES)"),
+    *_OF_SYSTEMD,
     # the forward proxy and the resolver
     *("(?i:(https|all|no)_proxy)", "RES_OPTIONS", "LOCALDOMAIN", "HOSTALIASES", "GRPC_DNS_RESOLVER"),
     # root certificates, and the machine's rules for TLS
@@ -29,6 +32,7 @@ _ALLOWED_PATTERNS = (
     "GRPC_VERBOSITY",
 )
 _ALLOWED = re.compile("|".join(_ALLOWED_PATTERNS))
+_OF_ONE_UNIT = re.compile("|".join(("WEFT_(?!PLAIN$).*", "PATH|HOME|USER|LOGNAME|TERM", *_OF_SYSTEMD)))
 # An operator may have meant these for the sidecar, so it does not drop them in silence.
 _REPORTED = re.compile(
     "OTEL_EXPORTER_OTLP_(TRACES_)?(HEADERS|CLIENT_KEY|CLIENT_CERTIFICATE|COMPRESSION)"
@@ -58,6 +62,14 @@ def restrict_own_environment() -> None:
     for name in os.environ.keys() - visible.keys():
         del os.environ[name]
     os.environ.update(visible)
+
+
+def surroundings(environment: Mapping[str, str]) -> dict[str, str]:
+    """Returns a digest of each thing that holds for a whole process, and so for all instances in it."""
+    visible = sidecar_environment(environment)
+    common = {name: value for name, value in visible.items() if not _OF_ONE_UNIT.fullmatch(name)}
+    common["its network namespace"] = os.readlink("/proc/self/ns/net")  # noqa: PTH115
+    return {name: hashlib.sha256(os.fsencode(value)).hexdigest() for name, value in common.items()}
 
 
 def warn_of_ignored(environment: Mapping[str, str]) -> None:

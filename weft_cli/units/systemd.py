@@ -22,7 +22,7 @@ SIDECAR = "weft-service@.service"
 SIDECAR_STATE = Path("/var/lib/weft-service")
 OWN_UNITS = (
     *("weft-agent.", "weft-server.", "weft-service@", "weft-sidecar@", "weft-gateway@", "weft-redirect@"),
-    *("weft-traffic@", "weft-upstreams@", "weft-secrets."),
+    *("weft-traffic@", "weft-upstreams@", "weft-secrets.", "weft-proxy@"),
 )
 RENEWAL = ("weft-secrets.service", "weft-secrets.path")
 POLL_S = 3.0
@@ -141,6 +141,11 @@ def start_once(unit: str) -> None:
     _run_job("start", unit)
 
 
+def listen(socket: str) -> None:
+    """Starts a socket unit. Raises EnvironmentProblem."""
+    _systemctl("start", socket)
+
+
 def stop(*units: str) -> None:
     """Stops and disables the units. A missing unit or unit file is not an error."""
     if not units:
@@ -173,6 +178,12 @@ def reload() -> None:
 def restart_unless_stopped(unit: str) -> None:
     if show(unit, "ActiveState") != "inactive":
         _run_job("restart", unit)
+
+
+def reload_unit(unit: str) -> None:
+    """Raises EnvironmentProblem."""
+    if subprocess.run(["systemctl", "reload", "--", unit], capture_output=True).returncode:
+        raise EnvironmentProblem(f"{unit} failed to reload, and serves on; see: journalctl -u {unit}")
 
 
 def queue_restart(unit: str) -> None:

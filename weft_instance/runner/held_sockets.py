@@ -26,6 +26,10 @@ class HeldSockets(dict[str, list[socket.socket]]):
             with contextlib.suppress(OSError):
                 os.unlink(address.removeprefix(UNIX))  # noqa: PTH108
 
+    def close(self) -> None:
+        for address in list(self):
+            self.replace(address, [])
+
     def refuse(self) -> None:
         """Resets the waiting connections, and refuses new ones. TCP ports stay reserved."""
         for address, sockets in list(self.items()):

@@ -65,6 +65,9 @@ class CredentialFile:
         self.is_old = is_old
         self._use(self._current)
 
+    async def save(self) -> None:
+        await self._keep(self._current)
+
     def _use(self, credential: Credential) -> None:
         self.instance_key = credential.instance_key
         self._registration.hold(credential)

@@ -9,37 +9,36 @@ Until step 3, the successor leaves the registration alone, so its failure change
 """
 
 import asyncio
-import sys
 from collections.abc import Collection, Mapping
 from dataclasses import replace
-from pathlib import Path
 
-from sidecar.lifecycle.successor import Successor
-from weft.host.programs import installed_command
+from weft.host.private_socket import PrivateSocket
 from weft.kernel.aio import run_until_first
 from weft.kernel.errors import EnvironmentProblem
 
 from ..runner.steps import Step
 from .core import Core
 from .credential import CredentialFile
+from .home import Home
 from .instance import Registration
-from .updates import Inheritance, Request, ask
-
-SUCCESSOR_VARIABLE = "WEFT_IS_SUCCESSOR"
+from .plan import SUCCESSOR_VARIABLE
+from .updates import Inheritance, Request, ask_at
 
 
 class Replacement:
     """The old supervisor's side of a hot restart. `successor_pid` is set once a new one has taken over."""
 
-    def __init__(self) -> None:
+    def __init__(self, home: Home) -> None:
+        self._home = home
         self.successor_pid = 0
+        self.successor_proxy = ""
         self.is_idle = asyncio.Event()  # set unless a successor is starting or has taken over
         self.is_idle.set()
         self._taken_over = asyncio.Event()
 
     async def run(self, environment: Mapping[str, str]) -> None:
         """Starts a new supervisor, and returns once it has taken over. Raises EnvironmentProblem."""
-        successor = Successor([*installed_command(), *sys.argv[1:]])
+        successor = self._home.successor()
 
         async def start() -> None:
             raise EnvironmentProblem(await successor.run({**environment, SUCCESSOR_VARIABLE: "1"}))
@@ -53,7 +52,8 @@ class Replacement:
             raise EnvironmentProblem(f"the hot restart failed: {error}") from None
         self.successor_pid = successor.pid
 
-    def on_take_over(self) -> None:
+    def on_take_over(self, proxy: str) -> None:
+        self.successor_proxy = proxy
         self._taken_over.set()
 
 
@@ -89,14 +89,14 @@ def inheritance(
     )
 
 
-async def inherit(state_dir: Path, registration: Registration, core: Core) -> Inheritance:
+async def inherit(place: PrivateSocket, registration: Registration, core: Core) -> Inheritance:
     """Fetches the old supervisor's state, applies it to `registration` and `core`, and returns it.
 
     Raises EnvironmentProblem.
     """
-    reply = await asyncio.to_thread(ask, state_dir, Request(Step.INHERIT))
+    reply = await asyncio.to_thread(ask_at, place, Request(Step.INHERIT))
     if reply is None or (old := reply.inheritance) is None:
-        raise EnvironmentProblem(f"no supervisor in {state_dir} waits for a successor")
+        raise EnvironmentProblem(f"no supervisor in {place.path.parent} waits for a successor")
     instance = registration.instance
     if (instance.id, instance.port, registration.api.registry) != (old.instance_id, old.port, old.registry):
         raise EnvironmentProblem("a hot restart keeps the id, the port and the registry; restart instead")
@@ -116,6 +116,6 @@ def adopt(old: Inheritance, registration: Registration, core: Core) -> None:
     core.on_inherited(is_drained=old.is_drained, is_outage=old.is_outage, own_maintenance=old.own_maintenance)
 
 
-async def take_over(state_dir: Path) -> None:
+async def take_over(place: PrivateSocket, proxy: str) -> None:
     """Asks the old supervisor to hand over, because the new sidecar serves. Raises EnvironmentProblem."""
-    await asyncio.to_thread(ask, state_dir, Request(Step.TAKE_OVER))
+    await asyncio.to_thread(ask_at, place, Request(Step.TAKE_OVER, proxy=proxy))

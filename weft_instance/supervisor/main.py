@@ -4,22 +4,33 @@ import asyncio
 import contextlib
 import os
 
+import structlog
+
 from weft.api_client.client import ApiClient
 from weft.kernel.event_loop import EventLoop
 from weft.telemetry import logs
 
 from . import plan
-from .hot_restart import SUCCESSOR_VARIABLE
+from .home import Home
 from .instance import Instance, Registration
 from .live_settings import Reread
 from .runner_link import RunnerLink
 from .supervisor import InstanceSupervisor
 
+log = structlog.get_logger(__name__)
 
-def run(api: ApiClient, instance: Instance, settings: plan.Settings, reread: Reread) -> None:
+
+def run(
+    api: ApiClient, instance: Instance, settings: plan.Settings, reread: Reread, obstacle: str = ""
+) -> None:
     """Runs the instance until a signal, or until a hot restart has replaced it. Raises WeftError."""
-    is_successor = bool(os.environ.pop(SUCCESSOR_VARIABLE, ""))
-    supervisor = InstanceSupervisor(Registration(api, instance), settings, reread, is_successor=is_successor)
+    is_successor = bool(os.environ.pop(plan.SUCCESSOR_VARIABLE, ""))
+    if obstacle:
+        log.info("running outside the shared proxy", error=obstacle)
+    registration = Registration(api, instance)
+    supervisor = InstanceSupervisor(
+        registration, settings, reread, is_successor=is_successor, home=Home(obstacle)
+    )
     asyncio.run(supervisor.run(), loop_factory=EventLoop)
 
 

@@ -57,7 +57,7 @@ log = structlog.get_logger(__name__)
 class MeshDiscovery:
     """The `Supervised` of the view at `address`. `is_idle` returns once no hot restart is under way.
 
-    `user_id` is the application's, if it is not ours.
+    `users` are those of the instance and of its application.
     """
 
     def __init__(
@@ -69,9 +69,9 @@ class MeshDiscovery:
         settings: LiveSettings,
         core: Core,
         is_idle: Callable[[], Awaitable[object]],
-        user_id: int | None = None,
+        users: Collection[int] = (),
     ) -> None:
-        self.trusted_users = (0, os.geteuid(), *(() if user_id is None else [user_id]))
+        self.trusted_users = (0, *users)
         self._address = address
         self._registration = registration
         self._settings = settings
@@ -127,7 +127,7 @@ class MeshDiscovery:
         if self._state.statuses:  # the agent has them now, and they would be outdated at a later registration
             self._state = structs.replace(self._state, statuses={})
             self._registration.instance = self._with_state(self._registration.instance)
-            await self._save()
+        await self._save()  # also because the last supervisor may have had another state directory
         api = self._registration.api
         self._view = View(Relay(api.registry, await asyncio.to_thread(api.tls_context)), self)
         await self._view.start(self._listener)

@@ -5,6 +5,7 @@ import contextlib
 import math
 import time
 from collections.abc import Callable, Collection, Coroutine
+from pathlib import Path
 from typing import Any
 
 import structlog
@@ -15,6 +16,7 @@ from sidecar.config.snapshot import Snapshot
 from sidecar.lifecycle.row_readiness import readiness_of
 from sidecar.lifecycle.serving import status_of
 from sidecar.lifecycle.sockets import Sockets
+from weft.host.private_socket import PrivateSocket
 from weft.identity.credential import Credential
 from weft.kernel.aio import Tasks, next_tick, run_until_first
 from weft.kernel.codes import Code
@@ -23,6 +25,7 @@ from weft.protocol.rows import Readiness, Rows
 
 from .core import WATCH_S, Core, Phase
 from .credential import CredentialFile
+from .home import Home
 from .instance import Registration
 from .upstream_sockets import UpstreamSockets
 
@@ -35,7 +38,13 @@ log = structlog.get_logger(__name__)
 class OwnSidecar:
     """Runs one sidecar at a time, and is its `Supervisor`. While none runs, the queries find nothing."""
 
-    def __init__(self, sockets: UpstreamSockets, on_serving: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self,
+        sockets: UpstreamSockets,
+        on_serving: Callable[[], None] = lambda: None,
+        home: Home | None = None,
+    ) -> None:
+        self._home = home or Home()
         self._sockets = sockets
         self._on_serving = on_serving
         self._credential: CredentialFile | None = None
@@ -59,6 +68,9 @@ class OwnSidecar:
     @property
     def rows(self) -> Rows | None:
         return self.get_rows() if self.get_rows else None
+
+    def handover_socket(self, state_dir: Path) -> PrivateSocket:
+        return self._home.handover_socket(state_dir)
 
     def lend(self, sockets: Sockets) -> None:
         self._sockets.lend(sockets)

@@ -13,6 +13,7 @@ from weft.api_client.local_secret import LocalSecret
 from .application_check import Checks
 from .instance import Instance
 
+SUCCESSOR_VARIABLE = "WEFT_IS_SUCCESSOR"  # set for the new process of a hot restart
 _OF_DESCRIPTORS = ("/dev/fd/", "/dev/stdin", "/proc/self/")  # they name other files in another process
 
 

@@ -12,6 +12,7 @@ from weft.kernel.errors import EnvironmentProblem
 from ..runner.channel import HEARTBEAT_S, Channel, Message
 from ..runner.held_sockets import HeldSockets
 from ..runner.steps import Step
+from .stored_sockets import Changes
 from .updates import Reply, Request
 
 
@@ -83,8 +84,9 @@ class RunnerLink:
     def notify(self, *lines: str) -> None:
         self.send({"notify": lines})
 
-    def hold(self, address: str, sockets: Sequence[socket.socket]) -> None:
-        self.send({"held": address}, sockets)
+    def hold(self, changes: Changes) -> None:
+        for address, sockets in changes.items():
+            self.send({"held": address}, sockets)
 
     def note(self, name: str, text: str) -> None:
         """Leaves a note for the next proxy."""

@@ -22,17 +22,15 @@ import msgspec
 import orjson
 import structlog
 
-from sidecar.lifecycle import memory
 from weft.api_client.client import ApiError
 from weft.api_client.dev_mesh import is_dev_mesh
-from weft.host import open_files, shared_network, systemd
+from weft.host import open_files, shared_network
 from weft.identity.credential import SUPERVISED_FILE
 from weft.kernel.aio import Tasks, next_tick, run_until_first
 from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft.kernel.saver import save_ready_file, saver_of
 from weft.kernel.troubles import TROUBLES
 
-from ..runner.application import FORWARDED
 from ..runner.steps import Step
 from . import exposure, hot_restart, status, updates
 from .claim import Claim
@@ -40,6 +38,7 @@ from .core import CUT_OFF, IN_SERVICE, WATCH_S, Core, HealthResult
 from .credential import CredentialFile
 from .drain import Drain
 from .health import Health
+from .home import Home
 from .instance import Registration
 from .live_settings import LiveSettings, Reread
 from .own_sidecar import OwnSidecar
@@ -49,7 +48,7 @@ from .status import Status
 from .token_follower import TokenFollower
 from .updates import Inheritance, Reply, Request, Update, UpdateOutcome
 from .upstream_readiness import unready_upstreams
-from .upstream_sockets import UpstreamSockets, store_in_systemd, stored_by_systemd
+from .upstream_sockets import UpstreamSockets
 
 if TYPE_CHECKING:
     from .mesh_discovery import MeshDiscovery
@@ -80,20 +79,22 @@ class InstanceSupervisor:
         *,
         is_successor: bool = False,
         runner: RunnerLink | None = None,
+        home: Home | None = None,
     ) -> None:
+        self._home = home = home or Home()
         self._registration = registration
         self._options = settings
         self._state_dir = settings.sidecar.state_dir
         self._runner = runner
-        self._notify = runner.notify if runner else systemd.notify
-        self._has_store = runner is None and systemd.has_store()  # it runs under Weft's unit
+        self._notify = runner.notify if runner else home.notify
+        self._has_store = runner is None and home.has_store
         self._tasks = Tasks(self._fail)
         self._claim = Claim(registration)
         self._credential: CredentialFile | None = None  # set once the id and the state directory are locked
         self._core = core = Core(is_gateway=bool(registration.instance.kind), is_successor=is_successor)
-        self._replacement = hot_restart.Replacement()
+        self._replacement = hot_restart.Replacement(home)
         self._sockets = UpstreamSockets(self._replacement.is_idle.wait, settings.user_id)
-        self._sidecar = sidecar = OwnSidecar(self._sockets, self._on_sidecar_serves)
+        self._sidecar = sidecar = OwnSidecar(self._sockets, self._on_sidecar_serves, home)
         self._drain = Drain(registration, sidecar, core, self._tasks, settings.sidecar.drain_timeout_s)
         self._settings = LiveSettings(registration, sidecar, settings.checks, reread)
         self._changing = asyncio.Lock()  # held for an update, a drain or a hot restart
@@ -109,16 +110,13 @@ class InstanceSupervisor:
         open_files.raise_limit()
         loop = asyncio.get_running_loop()
         self._exit: asyncio.Future[Callable[[], Awaitable[None]] | None] = loop.create_future()
-        for number in FORWARDED:
-            loop.add_signal_handler(number, self._on_other_signal, number)
-        for number in (signal.SIGINT, signal.SIGTERM):
-            loop.add_signal_handler(number, self._on_stop_signal, number)
+        self._home.on_signals(self._on_signal)
         with contextlib.closing(self._claim):
             if self._runner:
                 self._begin_under(self._runner)
             else:
                 self._tasks.spawn_vital(self._start, "start")
-            self._tasks.spawn_vital(shared_network.watch, "shared network")
+            self._tasks.spawn_vital(self._home.watch_network, "shared network")
             try:
                 if way_out := await self._exit:
                     await way_out()
@@ -145,11 +143,14 @@ class InstanceSupervisor:
         if not self._end(partial(self._leave_instance, grace_s) if self._runner else self._shut_down, number):
             self._drain.skip_wait.set()
 
-    def _on_other_signal(self, number: int) -> None:
+    def _on_signal(self, number: int) -> None:
         if number == signal.SIGHUP:
             self._sidecar.reopen_logs()
-        elif number == signal.SIGQUIT:
+        elif number in (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT):
             self._on_stop_signal(number)
+        elif number == signal.SIGKILL:  # of its unit's process, in a shared proxy
+            self._drain.skip_wait.set()
+            self._end(partial(self._leave_instance, 0.0))
         elif number in (signal.SIGUSR1, signal.SIGUSR2):
             log.warning(
                 "signal ignored: no application process to forward it to", signal=signal.Signals(number).name
@@ -192,14 +193,15 @@ class InstanceSupervisor:
         if self._registration.instance.kind and not credential.is_old:
             await self._health.report(HealthResult(is_healthy=True))
         if self._state_dir:
-            self._tasks.spawn_loop(partial(updates.serve, self._state_dir, self._answer), "updates")
+            place = self._home.control_socket(self._state_dir)
+            self._tasks.spawn_loop(partial(updates.serve, place, self._answer), "updates")
         self._announce_ready()  # report readiness now: the application's systemd unit may wait for ours
         self._begin_checks()
 
     async def _start_anew(self) -> CredentialFile:
         """Registers the instance and starts its sidecar. Returns the credential once the sidecar serves."""
         if self._runner is None:
-            self._sockets.open(store_in_systemd if self._has_store else None, stored_by_systemd())
+            self._sockets.open(self._home.store if self._has_store else None, self._home.stored())
         await self._open_discovery()
         self._listen_for_discovery()
         self._retain_sockets()
@@ -225,18 +227,20 @@ class InstanceSupervisor:
         """
         if (state_dir := self._state_dir) is None:
             raise EnvironmentProblem("a hot restart needs --state-dir")
-        old = await hot_restart.inherit(state_dir, self._registration, self._core)
+        place = self._home.control_socket(state_dir)
+        old = await hot_restart.inherit(place, self._registration, self._core)
         await self._open_discovery(old.discovery)
         credential = self._adopt_secrets(old)
         self._tasks.spawn_vital(partial(self._supervise_sidecar, credential), "sidecar")
         await self._sidecar.wait_until_serving()
         self._listen_for_discovery()  # as late as possible, because it takes half of the connections
-        await hot_restart.take_over(state_dir)
+        await hot_restart.take_over(place, self._home.proxy)
         await self._claim.inherit()
-        self._sockets.use_store(store_in_systemd if self._has_store else None)
+        self._sockets.use_store(self._home.store if self._has_store else None)
         self._lock_state_dir()
         self._serve_status()
         self._tasks.spawn_loop(partial(self._watch_connection, credential), "servers")
+        self._tasks.spawn(credential.save(), "credential")  # the last state directory may be another one
         return credential
 
     async def _start_again(self, credential: CredentialFile, discovery: str) -> None:
@@ -253,7 +257,7 @@ class InstanceSupervisor:
     async def _serve(self, credential: CredentialFile) -> None:
         self._tasks.spawn_loop(partial(self._follower.run, credential), "token")
         if self._runner is None:
-            self._tasks.spawn_loop(systemd.feed_watchdog, "watchdog")
+            self._tasks.spawn_loop(self._home.feed_watchdog, "watchdog")
         if self._discovery is not None:
             await self._discovery.serve()
         self._is_started.set()
@@ -281,9 +285,8 @@ class InstanceSupervisor:
             from .mesh_discovery import MeshDiscovery
 
             parts = (self._registration, self._sidecar, self._sockets, self._settings, self._core)
-            self._discovery = MeshDiscovery(
-                address, *parts, self._replacement.is_idle.wait, self._options.user_id
-            )
+            users = [user for user in (self._home.user_id, self._options.user_id) if user is not None]
+            self._discovery = MeshDiscovery(address, *parts, self._replacement.is_idle.wait, users)
             if self._runner:  # its application ends with it, so nothing is promised beyond that
                 self._discovery.on_saved = partial(self._runner.note, _DISCOVERY)
             await self._discovery.open(None if self._runner else self._state_dir, inherited)
@@ -310,6 +313,7 @@ class InstanceSupervisor:
     def _lock_state_dir(self) -> None:
         if self._state_dir:
             self._claim.lock_directory(self._state_dir)
+        self._home.on_claimed()
 
     # --- the sidecar ---
 
@@ -425,7 +429,7 @@ class InstanceSupervisor:
             await asyncio.sleep(POLL_S)
         if self._core.is_ending:
             return
-        memory.trim_after_startup()
+        self._home.on_in_service()
         log.info("in service", instance=instance.id)
         self._core.on_announced()
         self._publish()
@@ -472,7 +476,7 @@ class InstanceSupervisor:
         An empty reply means that the change needs a restart.
         """
         instance = self._registration.instance
-        done = Reply(UpdateOutcome.APPLIED)
+        done = Reply(UpdateOutcome.APPLIED, proxy=self._home.proxy, obstacle=self._home.obstacle)
         if isinstance(message, Update):
             return Reply() if instance.kind else Reply(await self._update(message))
         match message.step:
@@ -492,7 +496,7 @@ class InstanceSupervisor:
             case Step.INHERIT if not self._replacement.is_idle.is_set():
                 done.inheritance = self._inheritance(self._discovery.inheritance if self._discovery else "")
             case Step.TAKE_OVER:
-                self._replacement.on_take_over()
+                self._replacement.on_take_over(message.proxy)
         return done
 
     async def _update(self, update: Update) -> UpdateOutcome:
@@ -596,7 +600,7 @@ class InstanceSupervisor:
         await self._tasks.close()
         self._sockets.unpin_all()
         await self._sockets.close(removes_files=False)
-        systemd.notify(f"MAINPID={self._replacement.successor_pid}")
+        await self._home.hand_to(self._replacement.successor_pid, self._replacement.successor_proxy)
         self._claim.close()
         await self._close_discovery()  # only now, because the successor's view serves once it has the locks
         log.info("hot restart complete; the new supervisor has taken over")
@@ -612,7 +616,7 @@ class InstanceSupervisor:
         await self._sidecar.stop(grace_s, self._drain.skip_wait)
 
     async def _shut_down(self) -> None:
-        systemd.notify("STOPPING=1")
+        self._home.notify("STOPPING=1")
         self._publish()
         if self._core.is_owner:
             await self._drain.before_end(may_restart=self._has_store)

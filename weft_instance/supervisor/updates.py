@@ -6,21 +6,20 @@ a drain. The two ends may be of different versions. Whatever a supervisor does n
 
 import asyncio
 import contextlib
-import os
 import socket
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from pathlib import Path
 
 import msgspec
 import structlog
 
+from weft.host.private_socket import PrivateSocket, control_socket
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import EnvironmentProblem, WeftError
 
 from ..runner.steps import Step
 
-NAME = "supervisor.sock"
 LINE_BYTES_MAX = 1024 * 1024
 REPLY_BYTES_MAX = 32 * LINE_BYTES_MAX  # an inheritance has the rows of mesh discovery
 TIMEOUT_S = 120.0
@@ -39,6 +38,7 @@ class Request(msgspec.Struct):
     environment: dict[str, str] = {}  # of the successor
     for_good: bool = False  # no start follows the drain
     exit_code: int = 0  # of the application
+    proxy: str = ""  # the shared one, in which the successor runs
 
 
 class UpdateOutcome(StrEnum):
@@ -78,6 +78,8 @@ class Reply(msgspec.Struct, omit_defaults=True):
     waits_for: str = ""  # the step is not done yet, so ask again
     inheritance: Inheritance | None = None
     is_daemon: bool = False
+    proxy: str = ""  # the shared one, in which the instance runs
+    obstacle: str = ""  # why it runs alone instead
 
 
 Handler = Callable[[Update | Request], Awaitable[Reply]]
@@ -97,14 +99,18 @@ def ask(state_dir: Path, message: Update | Request) -> Reply | None:
 
     Raises EnvironmentProblem.
     """
+    return ask_at(control_socket(state_dir), message)
+
+
+def ask_at(place: PrivateSocket, message: Update | Request) -> Reply | None:
     is_drain = isinstance(message, Request) and message.step is Step.DRAIN
-    with socket.socket(socket.AF_UNIX) as supervisor, supervisor.makefile("rb") as replies:
-        supervisor.settimeout(DRAIN_TIMEOUT_S if is_drain else TIMEOUT_S)
-        try:
-            with _short_socket_path(state_dir) as address:
-                supervisor.connect(address)
-        except OSError:
-            return None
+    try:
+        supervisor = place.connect(DRAIN_TIMEOUT_S if is_drain else TIMEOUT_S)
+    except OSError:
+        supervisor = None
+    if supervisor is None:
+        return None
+    with supervisor, supervisor.makefile("rb") as replies:
         try:
             supervisor.sendall(msgspec.json.encode(message) + b"\n")
             reply = msgspec.json.decode(replies.readline(REPLY_BYTES_MAX), type=Reply)
@@ -115,26 +121,20 @@ def ask(state_dir: Path, message: Update | Request) -> Reply | None:
     return reply
 
 
-async def serve(state_dir: Path, handle: Handler) -> None:
-    """Serves the control socket in `state_dir` until cancelled, handling clients concurrently.
+async def serve(place: PrivateSocket, handle: Handler) -> None:
+    """Serves the control socket until cancelled, handling clients concurrently.
 
     `handle` may raise WeftError.
     """
-    path = state_dir / NAME
     tasks = Tasks()
     loop = asyncio.get_running_loop()
     clients: set[socket.socket] = set()
-    with socket.socket(socket.AF_UNIX) as listener:
-        try:
-            path.unlink(missing_ok=True)
-            with _short_socket_path(state_dir) as address:
-                listener.bind(address)
-            path.chmod(0o600)
-        except OSError as error:
-            log.warning("failed to listen for settings updates; changes need a restart", error=str(error))
-            return
-        listener.listen()
-        listener.setblocking(False)
+    try:
+        listener = place.listen()
+    except OSError as error:
+        log.warning("failed to listen for settings updates; changes need a restart", error=str(error))
+        return
+    with listener:
         # Not `sock_accept`, which can lose a client when it is cancelled. That client would wait for as long
         # as a replaced supervisor lingers.
         loop.add_reader(listener, (is_readable := asyncio.Event()).set)
@@ -148,7 +148,7 @@ async def serve(state_dir: Path, handle: Handler) -> None:
         finally:
             loop.remove_reader(listener)
             with contextlib.suppress(OSError):
-                path.unlink()
+                place.remove()
             await tasks.close()
             await asyncio.sleep(0)  # transports close in the next turn
             for client in clients:
@@ -172,16 +172,3 @@ def _decode(line: bytes) -> Update | Request:
         return msgspec.json.decode(line, type=Update)
     except msgspec.ValidationError:
         return msgspec.json.decode(line, type=Request)
-
-
-@contextlib.contextmanager
-def _short_socket_path(state_dir: Path) -> Iterator[str]:
-    """Yields a short path to the control socket in `state_dir`, through /proc/self/fd.
-
-    The real path may be too long: a socket's path may have only 107 bytes, and a service's name 128.
-    """
-    folder = os.open(state_dir, os.O_PATH)
-    try:
-        yield f"/proc/self/fd/{folder}/{NAME}"
-    finally:
-        os.close(folder)

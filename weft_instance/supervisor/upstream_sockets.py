@@ -7,38 +7,23 @@ import asyncio
 import contextlib
 import os
 import socket
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection
 
 import structlog
 
 from sidecar.lifecycle.sockets import Sockets
-from weft.host import systemd
 from weft.host.unix_sockets import UNIX
 from weft.kernel.aio import Tasks, Work
 
-from ..runner.channel import adopt
 from ..runner.held_sockets import HOLD_S, REFUSING, HeldSockets
+from .stored_sockets import Changes
 
 START_S = 10.0  # what the first new sidecar gets at least, if a silent agent has delayed its start
-_STORED = "upstream-"  # how our names in systemd's store begin
 
-Store = Callable[[str, Sequence[socket.socket]], None]
-"""Replaces the copies of an address's sockets that another process keeps."""
+Store = Callable[[Changes], None]
+"""Replaces the copies of the sockets that another process keeps."""
 
 log = structlog.get_logger(__name__)
-
-
-def store_in_systemd(address: str, sockets: Sequence[socket.socket]) -> None:
-    if not address.startswith(UNIX):  # systemd removes their directory at a restart
-        systemd.store(_STORED + address.replace(":", "_"), [listener.fileno() for listener in sockets])
-
-
-def stored_by_systemd() -> HeldSockets:
-    held = HeldSockets()
-    for name, descriptor in systemd.passed_descriptors():
-        if name.startswith(_STORED):
-            held.setdefault(name.removeprefix(_STORED).replace("_", ":"), []).append(adopt(descriptor))
-    return held
 
 
 class UpstreamSockets:
@@ -163,12 +148,12 @@ class UpstreamSockets:
     def _update_store(self) -> None:
         lent = {address: self._lent.kept_at(address) for address in self._lent.kept} if self._lent else {}
         current = {address: list(its) for address, its in (self._held | lent | self._pinned).items() if its}
-        for address in self._stored.keys() | current.keys():
-            if (sockets := current.get(address, [])) != self._stored.get(address):
-                if self._user_id is not None and sockets and address.startswith(UNIX):
-                    with contextlib.suppress(OSError):
-                        os.lchown(address.removeprefix(UNIX), self._user_id, -1)
-                if self._store:
-                    self._store(address, sockets)
-        if self._store:
+        sockets = {address: current.get(address, []) for address in self._stored.keys() | current.keys()}
+        changes = {address: its for address, its in sockets.items() if its != self._stored.get(address)}
+        for address, its in changes.items():
+            if self._user_id is not None and its and address.startswith(UNIX):
+                with contextlib.suppress(OSError):
+                    os.lchown(address.removeprefix(UNIX), self._user_id, -1)
+        if self._store and changes:
+            self._store(changes)
             self._stored = dict(current)

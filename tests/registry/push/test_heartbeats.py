@@ -73,20 +73,48 @@ async def test_heartbeats_of_many_streams_come_in_groups():
     assert len(due) <= 5
 
 
+class Stream:
+    def __init__(self):
+        self.outbox = Outbox()
+        self.status = ProxyStatus("web", "web", "", 0)
+
+
 async def test_next_heartbeat_follows_the_answer_and_not_an_unasked_one():
-    stream = SimpleNamespace(outbox=Outbox(), status=ProxyStatus("web", "web", "", 0))
-    sender = Heartbeats(stream, (), LoopLag(), Comeback(time.monotonic))
-    sender.send()
-    await asyncio.sleep(60)
-    assert (len(stream.outbox), stream.status.is_silent) == (1, True)
-    for _ in range(2):
-        sender.on_answer(pb.Heartbeat())
-        await asyncio.sleep(2)
-    assert (len(stream.outbox), stream.status.is_silent) == (2, False)
-    sender.on_answer(pb.Heartbeat())
-    sender.stop()
+    sender = Heartbeats((), LoopLag(), Comeback(time.monotonic))
+    with sender.to(stream := Stream()):
+        await asyncio.sleep(60)
+        assert (len(stream.outbox), stream.status.is_silent) == (1, True)
+        for _ in range(2):
+            sender.on_answer(stream, pb.Heartbeat())
+            await asyncio.sleep(2)
+        assert (len(stream.outbox), stream.status.is_silent) == (2, False)
+        sender.on_answer(stream, pb.Heartbeat())
     await asyncio.sleep(60)
     assert (len(stream.outbox), stream.status.is_silent) == (2, False)
+
+
+async def test_streams_of_one_process_share_a_heartbeat_and_fall_silent_together():
+    async def run_for(seconds, answering):
+        before = sum(len(stream.outbox) for stream in streams)
+        for _ in range(seconds * 10):
+            for stream in answering:
+                if sender.members[stream]:
+                    sender.on_answer(stream, pb.Heartbeat())
+            await asyncio.sleep(0.1)
+        sent = sum(len(stream.outbox) for stream in streams) - before
+        return sent, [stream.status.is_silent for stream in streams]
+
+    sender = Heartbeats((), LoopLag(), Comeback(time.monotonic))
+    streams = first, second, third = [Stream() for _ in range(3)]
+    with sender.to(second), sender.to(third):
+        with sender.to(first):
+            sent, silent = await run_for(31, streams)
+            assert 9 <= sent <= 11 and silent == [False] * 3
+            assert await run_for(10, []) == (3, [True] * 3)
+            sent, silent = await run_for(31, [first, second])
+            assert 9 <= sent <= 11 and silent == [False, False, True]
+        assert (await run_for(31, [second, third]))[1] == [False] * 3
+        assert (await run_for(10, []))[1] == [False, True, True]
 
 
 async def test_sidecar_that_answers_no_heartbeat_is_stale_until_it_does(client, channel, monkeypatch):

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import replace
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -133,7 +134,7 @@ async def test_cancellation_is_preserved_when_grpc_call_fails(registry: FakeRegi
     failure = grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, empty, empty, "away", "away")
 
     async def call() -> None:
-        async with session._handle_errors():
+        async with session._handle_errors(Mock(), Mock()):
             try:
                 await asyncio.Event().wait()
             except asyncio.CancelledError:

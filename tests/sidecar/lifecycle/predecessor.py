@@ -6,6 +6,7 @@ from pathlib import Path
 
 from sidecar.lifecycle.handover import Handover, Takeover, inherit_sockets
 from sidecar.lifecycle.sockets import Sockets
+from weft.host.private_socket import handover_socket
 
 
 class Old:
@@ -16,7 +17,7 @@ class Old:
         self.taken = 0
         self.environment: dict[str, str] = {}  # of the successor that was asked for
         self.fails: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        self.handover = Handover(folder, self.sockets, self._take, self._succeed)
+        self.handover = Handover(handover_socket(folder), self.sockets, self._take, self._succeed)
         self.handover.start()
 
     def _take(self) -> None:
@@ -32,6 +33,6 @@ class Old:
 
 
 async def asked(folder: Path) -> Takeover:
-    found = await asyncio.to_thread(inherit_sockets, folder)
+    found = await asyncio.to_thread(inherit_sockets, handover_socket(folder))
     assert found is not None
     return found

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from sidecar.config.traffic import Address
-from sidecar.lifecycle.handover import NAME, PER_PACKET, Handover, Takeover, connect, inherit_sockets
+from sidecar.lifecycle.handover import PER_PACKET, Takeover, connect, inherit_sockets
 from sidecar.lifecycle.sockets import Sockets
-from sidecar.lifecycle.successor import Successor
 from tests.sidecar.lifecycle.predecessor import Old, asked
 from tests.support.waiting import until
-from weft.kernel.errors import DataDirProblem, EnvironmentProblem, PortTaken
+from weft.host.private_socket import handover_socket
+from weft.kernel.errors import EnvironmentProblem, PortTaken
 
 
 def test_inherited_sockets_unused_by_new_process_are_closed() -> None:
@@ -42,7 +42,7 @@ async def test_hot_restarted_sidecar_inherits_listening_sockets(tmp_path: Path) 
     path = tmp_path / "app.sock"
     for listening in await old.sockets.bind(Address(path=str(path))):
         listening.close()
-    assert stat.S_IMODE((tmp_path / NAME).stat().st_mode) == 0o600
+    assert stat.S_IMODE((handover_socket(tmp_path).path).stat().st_mode) == 0o600
     heir = await asked(tmp_path)
     assert [name for name, _ in heir.sockets] == [f"127.0.0.1:{port}", f"unix:{path}"]
     new = Sockets(inherited=heir.sockets)
@@ -79,7 +79,7 @@ async def test_old_process_keeps_serving_if_new_process_exits_before_ready(tmp_p
 
 async def test_successor_tells_old_process_how_long_to_linger(tmp_path: Path) -> None:
     old = Old(tmp_path)
-    predecessor = connect(tmp_path)
+    predecessor = connect(handover_socket(tmp_path))
     assert predecessor is not None
     await asyncio.to_thread(predecessor.recv, 1024)
     Takeover([], predecessor).notify_serving(3600)
@@ -101,29 +101,29 @@ async def test_handover_passes_more_sockets_than_fit_in_one_packet(tmp_path: Pat
 
 
 async def test_handover_to_other_uid_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    old = Old(tmp_path)
     mine = os.getuid()
     monkeypatch.setattr(os, "getuid", lambda: mine + 1)
+    old = Old(tmp_path)
     with pytest.raises(EnvironmentProblem, match="failed to take over"):
         await asked(tmp_path)
     await old.close()
 
 
 async def test_nothing_is_inherited_without_running_sidecar(tmp_path: Path) -> None:
-    assert inherit_sockets(tmp_path) is None
+    assert inherit_sockets(handover_socket(tmp_path)) is None
     old = Old(tmp_path)
     await old.close()
-    assert not (tmp_path / NAME).exists()
+    assert not (handover_socket(tmp_path).path).exists()
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as left:
-        left.bind(str(tmp_path / NAME))  # of one that was killed
-    assert inherit_sockets(tmp_path) is None
+        left.bind(str(handover_socket(tmp_path).path))  # of one that was killed
+    assert inherit_sockets(handover_socket(tmp_path)) is None
 
 
 async def test_malformed_handover_reply_is_error(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as door:
-        door.bind(str(tmp_path / NAME))
+        door.bind(str(handover_socket(tmp_path).path))
         door.listen()
-        asking = asyncio.ensure_future(asyncio.to_thread(inherit_sockets, tmp_path))
+        asking = asyncio.ensure_future(asyncio.to_thread(inherit_sockets, handover_socket(tmp_path)))
         conn, _ = await asyncio.to_thread(door.accept)
         with conn:
             conn.send(b'{"names": ["127.0.0.1:1"], "more": false}')
@@ -131,9 +131,11 @@ async def test_malformed_handover_reply_is_error(tmp_path: Path) -> None:
             await asking
 
 
-async def test_overlong_socket_path_gives_clear_error(tmp_path: Path) -> None:
-    with pytest.raises(DataDirProblem, match="use a --state-dir with a path of less than"):
-        Handover(tmp_path / ("x" * 100), Sockets(), lambda: None, Successor().run).start()
+async def test_state_directory_may_have_a_long_path(tmp_path: Path) -> None:
+    (folder := tmp_path / ("x" * 200)).mkdir()
+    old = Old(folder)
+    (await asked(folder)).close()
+    await old.close()
 
 
 async def test_workers_share_port_but_other_sidecars_cannot_bind_it() -> None:

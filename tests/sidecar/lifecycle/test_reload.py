@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 
 from sidecar.lifecycle import successor
-from sidecar.lifecycle.handover import NAME, inherit_sockets
+from sidecar.lifecycle.handover import inherit_sockets
 from sidecar.lifecycle.reload import reload
 from sidecar.lifecycle.successor import merge_environment
 from tests.sidecar.lifecycle.predecessor import Old, asked
 from tests.support.waiting import until
+from weft.host.private_socket import handover_socket
 from weft.host.programs import wait_for_exit
 from weft.kernel.errors import EnvironmentProblem
 from weft.protocol.releases import too_old
@@ -66,10 +67,12 @@ async def test_oversized_environment_fails_reload(tmp_path: Path) -> None:
 
 
 @pytest.mark.invariant("versions")
-@pytest.mark.parametrize("replace", [partial(reload, environment={}), inherit_sockets])
+@pytest.mark.parametrize(
+    "replace", [partial(reload, environment={}), lambda folder: inherit_sockets(handover_socket(folder))]
+)
 async def test_sidecar_that_is_too_old_is_told_nothing_and_so_serves_on(tmp_path: Path, replace) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as door:
-        door.bind(str(tmp_path / NAME))
+        door.bind(str(handover_socket(tmp_path).path))
         door.listen()
         replacing = asyncio.ensure_future(asyncio.to_thread(replace, tmp_path))
         conn, _ = await asyncio.to_thread(door.accept)

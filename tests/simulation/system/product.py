@@ -56,10 +56,10 @@ def _leave_out_the_real_machine() -> None:
     gc.get_objects = lambda *_arguments: []
     sys.modules["caio"] = None
 
-    from sidecar.lifecycle import memory
+    from weft.host import memory
     from weft_instance.runner import main, process_tree, tether
 
-    memory.trim_after_startup = lambda: None
+    memory.trim_after_startup = memory.release = lambda: None
     main.become_runner = _run_in_place
     process_tree.adopt_orphans = lambda: None
     process_tree.children = lambda: ()  # no simulated application has any
@@ -78,14 +78,16 @@ def _run_in_place(launch: Any, *_rest: object) -> None:
 def _separate_global_variables() -> None:
     from weft.kernel import blocking, event_loop, troubles
     from weft_instance.runner import children
+    from weft_instance.supervisor import home, stored_sockets
 
-    thread_of = blocking._thread_of.__wrapped__
+    stored = stored_sockets.stored_by_systemd.__wrapped__
     KERNEL.private += [
         (troubles.TROUBLES, "__dict__", lambda _: vars(troubles.Troubles())),
-        (blocking, "_thread_of", lambda _: functools.cache(thread_of)),
+        (blocking, "_disk_threads", lambda _: {}),
         (blocking, "_resolver", lambda _: blocking.Threads(blocking.LOOK_UP_THREADS_MAX)),
         (blocking, "_look_ups", lambda _: {}),
-        (event_loop, "_shared", lambda _: blocking.Threads(32)),
+        (event_loop.EventLoop, "threads", lambda _: blocking.Threads(32)),
+        (home, "stored_by_systemd", lambda _: functools.cache(stored)),
         (children, "_running", lambda _: {}),
     ]
 

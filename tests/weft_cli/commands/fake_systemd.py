@@ -1,6 +1,6 @@
 """A service manager that only keeps notes."""
 
-from weft_cli.commands import enable, join, join_server
+from weft_cli.commands import enable, enable_proxy, join, join_server
 from weft_cli.units import systemd
 from weft_cli.units.state import UnitState
 
@@ -10,7 +10,7 @@ class FakeSystemd:
         self.jobs, self.running, self.enabled = [], set(), set()
         self.properties = {}  # by unit and name
         self.on_start = lambda: None  # may raise, as a unit that does not start
-        for module in (systemd, enable, join, join_server):
+        for module in (systemd, enable, enable_proxy, join, join_server):
             monkeypatch.setattr(module, "state_of", self._state_of)
         monkeypatch.setattr(systemd, "require", lambda: None)
         monkeypatch.setattr(systemd, "show", self._show)

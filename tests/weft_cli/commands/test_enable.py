@@ -278,7 +278,8 @@ def test_invalid_env_file_line_fails_without_restarting_sidecar(machine, units, 
 
 
 def drop_ins(machine):
-    return {it.parent.name: it.read_text().splitlines()[1:] for it in machine.glob("units/*.d/*")}
+    files = (it for it in machine.glob("units/*.d/*") if it.name != "weft-proxy.conf")
+    return {it.parent.name: it.read_text().splitlines()[1:] for it in files}
 
 
 @pytest.mark.parametrize("unit", ["shop", "shop.service"])
@@ -295,7 +296,7 @@ def test_application_only_wants_its_sidecar_and_is_drained_before_it_stops(machi
             *("[Service]", "Environment=WEFT_APPLICATION=shop.service"),
         ],
     }
-    assert len(list(machine.glob("units/weft-*@.*"))) == 4
+    assert len(list(machine.glob("units/weft-*@.*"))) == 6
 
 
 def test_unit_flag_restarts_nothing_and_second_run_is_unchanged(machine, units, capsys, operator):

@@ -10,7 +10,7 @@ from weft.kernel.errors import EnvironmentProblem, Unavailable
 from weft.protocol.supervised import DRAIN_REASON
 from weft_cli.doctor.remedies import Remedies
 from weft_cli.program import run
-from weft_cli.units import records
+from weft_cli.units import proxies, records
 from weft_cli.units.settings_files import parse_env_file
 from weft_instance.supervisor.instance import Instance, Registration
 from weft_instance.supervisor.updates import Reply, UpdateOutcome
@@ -91,6 +91,29 @@ def test_unit_of_further_instance_runs_the_service(machine, monkeypatch):
     monkeypatch.setattr("weft_cli.commands.sidecar.run_instance", lambda *words: given.extend(words))
     assert run(["sidecar", "--service", "orders@orders-9002"]) == 0
     assert (given[1], given[-1]["id"], given[-1]["port"]) == ("orders", "orders-9002", 9002)
+
+
+def test_instances_of_a_service_share_no_proxy_and_move_only_when_told(machine, units, capsys):
+    def places():
+        return [proxies.of(record.key) for record in records.enabled()]
+
+    enable(FIRST, SECOND)
+    before = files_of(machine)
+    units.running.clear()
+    assert places() == ["main", "main-2"]
+    for typed, code, wanted in (
+        ("--proxy none", 2, ["main", "main-2"]),
+        ("--proxy ../a --id orders-9002", 2, ["main", "main-2"]),
+        ("--proxy main --id orders-9002", 1, ["main", "main-2"]),
+        (f"{SECOND} --proxy main", 1, ["main", "main-2"]),
+        ("--proxy none --id orders-9001", 0, ["none", "main-2"]),
+        ("--proxy main --id orders-9002", 0, ["none", "main"]),
+        (FIRST, 0, ["none", "main"]),
+    ):
+        assert (run(["enable", "orders", *typed.split()]), places()) == (code, wanted), typed
+        assert files_of(machine) == before
+    assert run(["disable", "orders"]) == 0
+    assert not list(machine.rglob("weft-proxy.conf"))
 
 
 def test_disable_removes_one_instance_or_all(machine):

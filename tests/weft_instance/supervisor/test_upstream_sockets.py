@@ -15,11 +15,10 @@ from tests.support.processes import free_port
 from weft.host import systemd
 from weft_instance.runner.held_sockets import HOLD_S, HeldSockets
 from weft_instance.supervisor.instance import Upstream
+from weft_instance.supervisor.stored_sockets import store_in_systemd, stored_by_systemd
 from weft_instance.supervisor.upstream_sockets import (
     START_S,
     UpstreamSockets,
-    store_in_systemd,
-    stored_by_systemd,
 )
 
 
@@ -66,7 +65,9 @@ async def held(virtual_clock):
     scene = SimpleNamespace(settled=asyncio.Event(), sidecars=[], stored={})
     scene.settled.set()
     scene.sockets = UpstreamSockets(scene.settled.wait)
-    scene.sockets.open(lambda address, sockets: scene.stored.update({address: len(sockets)}), HeldSockets())
+    scene.sockets.open(
+        lambda changes: scene.stored.update({at: len(its) for at, its in changes.items()}), HeldSockets()
+    )
 
     async def sidecar(*addresses, workers=1):
         scene.sidecars.append(made := Sidecar(scene.sockets, workers))
@@ -135,8 +136,8 @@ async def test_sockets_that_a_successor_may_serve_keep_listening(held, address):
 
 
 async def test_error_of_the_supervisor_leaves_the_sidecar_listening(held):
-    def store(_name, descriptors):
-        if descriptors:
+    def store(changes):
+        if any(changes.values()):
             raise OSError(errno.EMFILE, "Too many open files")
 
     sidecar = await held.sidecar()
@@ -197,7 +198,7 @@ async def test_sockets_of_the_last_supervisor_stay_in_systemds_store_unless_they
     passed = [(f"upstream-127.0.0.1_{it}", socket.create_server(("127.0.0.1", it)).detach()) for it in ports]
     monkeypatch.setattr(systemd, "passed_descriptors", lambda: passed)
     sockets = UpstreamSockets(asyncio.Event().wait)
-    sockets.open(store_in_systemd, stored_by_systemd())
+    sockets.open(store_in_systemd, stored_by_systemd.__wrapped__())
     sockets.retain({f"127.0.0.1:{wanted}"})
     await sockets.close(removes_files=True, leaves_stored=True)
     assert stored == {f"upstream-127.0.0.1_{unwanted}": 0}

@@ -390,7 +390,8 @@ class Delta(_message.Message):
     """Only with the feature "on-demand": the number of upstreams in the Called that this delta obeys."""
     heartbeat_ms: _builtins.int
     """Only with the feature "heartbeats". If set, this is a heartbeat from the server's event loop, and has no
-    other field. The next one comes this long after the answer.
+    other field. The next one comes this long after the answer. With the feature "one-heartbeat", it may come
+    on another stream of the connection, so the proxy reports a change of its troubles unasked.
     """
     @_builtins.property
     def upserts(self) -> _containers.RepeatedCompositeFieldContainer[Global___Resource]: ...

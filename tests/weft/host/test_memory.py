@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.lifecycle.memory import clean_mappings, trim_after_startup
+from weft.host.memory import clean_mappings, trim_after_startup
 
 
 @pytest.mark.system
@@ -47,9 +47,9 @@ def test_code_still_runs_after_its_pages_are_released() -> None:
 @pytest.mark.skipif(not Path("/proc/self/smaps").exists(), reason="Linux only")
 def test_post_startup_cleanup_reduces_rss() -> None:
     script = (
-        "import grpc, cryptography.x509, pathlib, sidecar.lifecycle.memory\n"
+        "import grpc, cryptography.x509, pathlib, weft.host.memory\n"
         "def rss(): return int(pathlib.Path('/proc/self/statm').read_text().split()[1])\n"
-        "before = rss(); sidecar.lifecycle.memory.trim_after_startup(); print(before, rss())"
+        "before = rss(); weft.host.memory.trim_after_startup(); print(before, rss())"
     )
     said = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout
     before, after = map(int, said.split())
@@ -60,8 +60,8 @@ def test_post_startup_cleanup_reduces_rss() -> None:
 def test_reallocating_freed_memory_causes_few_page_faults() -> None:
     """Or the kernel clears its pages anew each time."""
     script = (
-        "import resource, sidecar.lifecycle.memory\n"
-        "sidecar.lifecycle.memory.trim_after_startup()\n"
+        "import resource, weft.host.memory\n"
+        "weft.host.memory.trim_after_startup()\n"
         "def faults(): return resource.getrusage(resource.RUSAGE_SELF).ru_minflt\n"
         "def reads(): return [bytes(250_000) for _ in range(40)]\n"
         "reads(); before = faults()\n"

@@ -8,6 +8,7 @@ from pathlib import Path
 # From glibc's malloc.h.
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
+_M_ARENA_MAX = -8
 
 # malloc keeps this much freed memory for reuse. By default it soon returns freed buffers to the kernel, which
 # must clear each page again: 300 faults for a message of 1 MiB, a seventh of its forwarding cost.
@@ -28,6 +29,18 @@ def trim_after_startup() -> None:
     if hasattr(libc, "mallopt"):
         libc.mallopt(_M_TRIM_THRESHOLD, KEPT_FREE_BYTES)
         libc.mallopt(_M_MMAP_THRESHOLD, MAPPED_FROM_BYTES)
+    release()
+
+
+def use_one_arena() -> None:
+    """Call it before threads start. malloc would give each its own heap, though Python runs one at a time."""
+    if hasattr(libc := ctypes.CDLL(None), "mallopt"):
+        libc.mallopt(_M_ARENA_MAX, 1)
+
+
+def release() -> None:
+    """Returns freed memory and the pages of libraries to the kernel."""
+    libc = ctypes.CDLL(None)
     if hasattr(libc, "malloc_trim"):
         libc.malloc_trim(0)
     if hasattr(libc, "madvise") and _SMAPS.exists():

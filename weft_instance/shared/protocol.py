@@ -1,0 +1,80 @@
+"""Sans-IO. What a unit and a shared proxy say to each other, in lines on a Unix socket.
+
+proxy to unit   its `Greeting`
+unit to proxy   `replace KEY`, if it runs another build; the proxy hangs up once its successor accepts
+                or `attach KEY` with the `Descriptors`, and then the `Attachment`
+
+From then on:
+
+proxy to unit   `claimed`: the instance is this process's, which now becomes the stand-in
+                `notify TEXT` for systemd; `sync`, to which it answers `synced`
+                `succeed ENVIRONMENT`, to which it answers `started PID`; `kill PID`
+                `exit CODE`
+unit to proxy   `signal NAME`
+
+Only the greeting and `replace` cross versions, so they must stay as they are.
+"""
+
+import sys
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from weft import __version__
+from weft.api_client.client import ApiClient
+
+from ..supervisor.instance import Instance
+from ..supervisor.plan import Settings
+
+BUILD = f"{__version__} {sys.prefix}"
+LINE_BYTES_MAX = 1024 * 1024
+START_S = 90.0  # for a proxy to start
+
+
+class Greeting(msgspec.Struct):
+    build: str
+    surroundings: dict[str, str]  # a digest of each thing that all of a process's instances have in common
+
+
+class Descriptors(NamedTuple):
+    """In a hot restart, connections to the last process follow: two for control, and one for the handover."""
+
+    log: int
+    locker: int
+    state_dir: int  # the unit's; the proxy can only list it
+    control: int  # both are bound there, and do not listen yet
+    handover: int
+
+
+class Attachment(msgspec.Struct):
+    plan: str
+    options: dict[str, Any]  # of the command line, against which later updates are read
+    is_successor: bool
+    has_moved: bool  # the instance ran elsewhere last, so the proxy's state of it is outdated
+    has_store: bool
+    watchdog_s: float
+
+
+def obstacle_in(api: ApiClient, instance: Instance, settings: Settings) -> str:
+    """Returns why the instance needs a process of its own, or "".
+
+    A shared proxy opens no path for an instance, because it would do so with its own rights.
+    """
+    sidecar = settings.sidecar
+    needs = {
+        "--workers": sidecar.workers > 1,
+        "a redirect": instance.redirect_port,
+        "an upstream on a Unix socket": any(upstream.socket_path for upstream in instance.upstreams),
+        "--ca-file": api.ca_file,
+        "--ready-file": sidecar.ready_file,
+        "--log-format text": sidecar.log_format == "text",
+        "a saved login": api.uses_login or api.cluster,
+        "a gateway": instance.kind,
+    }
+    return next((f"it has {need}" for need, has_it in needs.items() if has_it), "")
+
+
+def obstacle_between(ours: Mapping[str, str], theirs: Mapping[str, str]) -> str:
+    names = sorted(name for name in ours.keys() | theirs.keys() if ours.get(name) != theirs.get(name))
+    return f"it differs from the proxy in {', '.join(names)}" if names else ""
