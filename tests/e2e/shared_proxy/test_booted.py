@@ -36,7 +36,8 @@ def test_ten_services_take_little_memory_and_outlast_a_kill_and_a_reboot():
     def answers():
         urls = " ".join(f"127.0.0.1:{9100 + number} -o /dev/null" for number in range(len(names)))
         return vm.run(
-            f"curl --silent --parallel --max-time 30 --write-out '%{{http_code}} ' {urls}", check=False
+            f"curl --silent --parallel --max-time 30 --write-out '%{{http_code}} ' {urls} 2>/dev/null",
+            check=False,
         ).split()
 
     def await_all():
