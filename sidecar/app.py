@@ -365,6 +365,8 @@ class Sidecar:
         self._tasks.spawn_loop(self._serve_agent_metrics, "metrics for the agent")
         self._tasks.spawn_loop(self._drain_reports.run, "reports of a drain")
         address = admin_address or await self._open_admin()
+        if self._supervisor and self._takeover:
+            await self._supervisor.before_takeover()
         self._take_over()
         log.info("ready", admin=address, instance=self._credential.instance_key, hot_path=describe_mode())
         if self._supervisor:

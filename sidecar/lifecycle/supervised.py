@@ -23,6 +23,9 @@ class Supervisor(Protocol):
 
     def handover_socket(self, state_dir: Path) -> PrivateSocket: ...
 
+    async def before_takeover(self) -> None:
+        """The handover socket must take its place now, because the predecessor counts the later ones."""
+
     def lend(self, sockets: Sockets) -> None:
         """Adds the last sidecar's sockets, just before the listeners start. Only the first call counts."""
 

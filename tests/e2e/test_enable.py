@@ -192,6 +192,8 @@ def test_service_moves_out_of_the_shared_proxy_and_back_with_its_log_and_status(
     usual = "enable web --upstream shop=9004"
     listener = serving.run("ss", "-Hlnte", "sport = 9004").split("ino:")[1].split()[0]
     assert main_process() == "sh" and '"in service"' in log() and "svc/shop" not in log()
+    said = weft(serving, f"{usual} --upstream shop=/run/weft-service/web/shop 2>&1 || true")
+    assert said.endswith("nothing has changed") and main_process() == "sh"
     assert "unchanged" not in weft(serving, "enable web --proxy none")
     assert main_process() != "sh" and is_called(serving) and weft(serving, usual).endswith("unchanged")
     before = serving.shows("weft-service@web", "MainPID")
@@ -320,6 +322,7 @@ def test_units_get_new_local_secrets_by_themselves(serving: Booted, event: str) 
 
 def test_services_and_gateways_restart_while_the_servers_are_down(serving: Booted) -> None:
     serving.run("systemctl", "stop", "weft-server")
+    weft(serving, "enable web --proxy other")
     serving.run("systemctl", "restart", *PROXIES)
     assert is_called(serving)
     serving.run("systemctl", "restart", "weft-agent", *PROXIES)  # as at a reboot: the agent forgets tokens

@@ -9,7 +9,7 @@ from weft.kernel.errors import EnvironmentProblem
 
 from ..views.output import UNCHANGED, say
 
-_SUFFIXES = (".hcl", ".json", ".path", ".service", ".target", ".yml")
+_SUFFIXES = (".hcl", ".json", ".path", ".service", ".socket", ".target", ".yml")
 
 
 @click.command()

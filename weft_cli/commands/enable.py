@@ -158,13 +158,15 @@ def command(
     choice = service_token.choose(api, service, stored, is_flag)
     as_service = api.with_token(choice.secret)
     try:
-        if not record:
-            proxies.assign(key, proxy or proxies.default_beside(others))
-        elif any(
-            upstream.socket_path for upstream in instance.upstreams
-        ):  # or else that would take a restart
-            enable_proxy.move(key, proxies.NONE)
-        with enable_maintenance.carried_over(record, as_service, instance):
+        if not record and proxy:
+            proxies.assign(key, proxy)
+        elif not record:
+            proxies.assign_default(key)
+        has_socket = any(upstream.socket_path for upstream in instance.upstreams)
+        with (
+            enable_proxy.alone_if(has_socket, record),
+            enable_maintenance.carried_over(record, as_service, instance),
+        ):
             has_changed = _apply(as_service, key, instance, variables)
     except WeftError:
         service_token.discard(api, choice)
@@ -179,9 +181,8 @@ def command(
         say(f"warning: this replaces {before}; a second instance needs its own --id and --port", err=True)
     has_changed |= _set_application(key, unit)
     if record and proxy:
-        has_changed |= enable_proxy.move(key, proxy)
-    if has_changed:
-        enable_proxy.explain(key)
+        has_changed |= enable_proxy.move(record, proxy)
+    enable_proxy.explain(key)
     return _report(service, instance.id, form, has_changed=has_changed)
 
 
@@ -204,7 +205,7 @@ def _only_move(instances: list[records.Record], instance_id: str, proxy: str, fo
         raise UsageError(f"give the --id of the instance that shall move; these are enabled: {ids}")
     (record,) = chosen
     proxies.require_apart(proxy, [other.key for other in instances if other != record])
-    _report(record.service, record.id, form, has_changed=enable_proxy.move(record.key, proxy))
+    _report(record.service, record.id, form, has_changed=enable_proxy.move(record, proxy))
 
 
 def _sidecar_user(key: str) -> int | None:

@@ -1,33 +1,60 @@
 """Moves an enabled instance into a shared proxy or out of it, by a hot restart."""
 
-from weft.kernel.errors import EnvironmentProblem
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft_instance.runner.steps import Step
 from weft_instance.supervisor.updates import Reply, Request, ask
 
 from ..units import proxies, systemd
+from ..units.records import Record
 from ..units.state import state_of
 from ..views.output import say
 
 
-def move(key: str, name: str) -> bool:
+def move(record: Record, name: str) -> bool:
     """Returns whether anything changed. After a failure, the instance is where it was. Raises
     EnvironmentProblem."""
+    key = record.key
     unit = systemd.sidecar_unit(key)
     before = proxies.of(key)
     has_changed = proxies.assign(key, name)
-    if not state_of(unit).is_running or where(key)[0] == name:
+    if not state_of(unit).is_running:
+        if has_changed:
+            proxies.remove_state(key, before)
+        return has_changed
+    if (last_place := where(key)[0]) == name:
         return has_changed
     try:
         systemd.reload_unit(unit)
         place, obstacle = where(key)
         if place != name:
             raise EnvironmentProblem(
-                f"{key} runs alone, because {obstacle or 'its Weft has no shared proxy'}"
+                f"{key} cannot run in the proxy {name}, because {obstacle or 'its Weft has no shared proxy'}"
             )
     except EnvironmentProblem:
         proxies.assign(key, before)
+        with suppress(EnvironmentProblem):
+            if where(key)[0] != last_place:
+                systemd.reload_unit(unit)
         raise
     return True
+
+
+@contextmanager
+def alone_if(is_needed: bool, record: Record | None) -> Iterator[None]:
+    """Surrounds a change that a shared proxy cannot take. If that fails, the instance moves back."""
+    if record is None or not is_needed or (before := where(record.key)[0]) == proxies.NONE:
+        yield
+        return
+    move(record, proxies.NONE)
+    try:
+        yield
+    except WeftError:
+        with suppress(WeftError):
+            move(record, before)
+        raise
 
 
 def explain(key: str) -> None:

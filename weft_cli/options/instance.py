@@ -115,11 +115,17 @@ def supervise(api: ApiClient, instance: Instance, params: Mapping[str, Any]) -> 
     """Registers the instance, and runs its sidecar until a signal. Raises WeftError."""
     linux.check_kernel()  # first, because the imports need Linux
     settings = build_settings(api, params)
+    from weft_instance.supervisor.plan import PROXY_FILE
+
     obstacle = ""
     if address := params.get("proxy_socket"):
         from weft_instance.shared.attach import attach
 
         obstacle = attach(address, api, instance, settings, params, surroundings(os.environ))
+    if (state_dir := settings.sidecar.state_dir) and os.path.exists(state_dir / PROXY_FILE):  # noqa: PTH110
+        from weft_instance.shared.attach import fetch_state
+
+        fetch_state(state_dir)
     inherited = dict(os.environ)
     restrict_own_environment()
     silence_grpc()

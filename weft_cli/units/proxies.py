@@ -1,6 +1,8 @@
 """Which shared proxy an instance belongs to: a drop-in of its unit says it. `key` is that of its record."""
 
+import fcntl
 import itertools
+import os
 import re
 from collections.abc import Collection
 from pathlib import Path
@@ -28,15 +30,26 @@ def validate_name(name: str) -> None:
 
 
 def of(key: str) -> str:
-    named = re.search(rf"{_VARIABLE}=.*/({NAME_PATTERN})\.sock", systemd.read(_drop_in(key)))
+    return _named_in(_drop_in(key))
+
+
+def _named_in(drop_in: Path) -> str:
+    named = re.search(rf"{_VARIABLE}=.*/({NAME_PATTERN})\.sock", systemd.read(drop_in))
     return named[1] if named else NONE
 
 
-def default_beside(siblings: Collection[str]) -> str:
-    """Returns the first of `main`, `main-2` and so on that has no other instance of the service."""
-    taken = set(map(of, siblings))
-    names = itertools.chain([MAIN], (f"{MAIN}-{number}" for number in itertools.count(2)))
-    return next(name for name in names if name not in taken)
+def assign_default(key: str) -> None:
+    """Picks the first of `main`, `main-2` and so on that has no other instance of the service."""
+    service = key.partition("@")[0]
+    folder = os.open(systemd.UNITS, os.O_RDONLY)
+    try:
+        fcntl.flock(folder, fcntl.LOCK_EX)  # against a command that enables another instance right now
+        drop_ins = systemd.UNITS.glob(str(_drop_in(f"{service}@*").relative_to(systemd.UNITS)))
+        taken = {_named_in(path) for path in (_drop_in(service), *drop_ins) if path != _drop_in(key)}
+        names = itertools.chain([MAIN], (f"{MAIN}-{number}" for number in itertools.count(2)))
+        assign(key, next(name for name in names if name not in taken))
+    finally:
+        os.close(folder)
 
 
 def require_apart(name: str, siblings: Collection[str]) -> None:
@@ -63,8 +76,12 @@ def assign(key: str, name: str) -> bool:
 def remove(key: str) -> None:
     """Takes a stopped instance out of its proxy, with its saved key and rules."""
     if (name := of(key)) != NONE:
-        systemd.remove_state(STATE / name / key)
+        remove_state(key, name)
         assign(key, NONE)
+
+
+def remove_state(key: str, name: str) -> None:
+    systemd.remove_state(STATE / name / key)
 
 
 def stop_all() -> None:

@@ -223,7 +223,7 @@ def remove_state(path: Path) -> None:
 
 def _run_job(verb: str, unit: str) -> None:
     """Starts or restarts the unit, and waits without a time limit. Prints each new reason for a delay."""
-    reported = {""}
+    reported = {"", "in service"}
     with subprocess.Popen(["systemctl", verb, "--", unit], stderr=subprocess.PIPE, text=True) as job:
         while True:
             try:

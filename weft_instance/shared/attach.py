@@ -15,8 +15,9 @@ import msgspec
 from weft.api_client.client import ApiClient
 from weft.host import systemd
 from weft.host.import_path import python_command, without_working_directory
-from weft.host.private_socket import control_socket, handover_socket
+from weft.host.private_socket import SocketFile, control_socket, handover_socket
 from weft.host.programs import installed_command
+from weft.identity.credential import SUPERVISED_FILE
 from weft.kernel.blocking import wait_for_calls
 from weft.kernel.errors import DataDirProblem, EnvironmentProblem
 
@@ -25,18 +26,10 @@ from ..supervisor import plan
 from ..supervisor.instance import Instance
 from ..supervisor.local_lock import KEPT
 from ..supervisor.stored_sockets import LOCKER, Locker, store_in_systemd, stored_by_systemd
-from . import drop_ins
+from . import carried_state, drop_ins
 from .protocol import BUILD, START_S, Attachment, Descriptors, Greeting, obstacle_between, obstacle_in
 
 STAND_IN = Path(__file__).with_name("stand_in.sh")
-MARKER = "proxy"  # in the unit's state directory; it names the proxy that has the instance's state
-STATE_FILES = (
-    "config",
-    "svid.pem",
-    "servers",
-    "credential",
-    "discovery.json",
-)  # of an instance that is alone
 OFFER_S = 5.0  # for the last process to offer its sockets
 
 
@@ -66,16 +59,18 @@ def attach(
             return f"the proxy runs another Weft, {greeting.build}"
         if obstacle := obstacle_between(surroundings, greeting.surroundings):
             return obstacle
+        if has_moved := _last_proxy(state_dir) != address:
+            fetch_state(state_dir)
         attachment = Attachment(
             plan.encode(api, instance, settings),
             dict(options),
             is_successor=bool(os.environ.pop(plan.SUCCESSOR_VARIABLE, "")),
-            has_moved=_last_proxy(state_dir) != address.stem,
+            has_moved=has_moved,
             has_store=systemd.has_store(),
             watchdog_s=systemd.watchdog_s(),
         )
         try:
-            _hand_over(proxy, address.stem, state_dir, attachment)
+            _hand_over(proxy, address, state_dir, attachment)
         except OSError as error:
             raise EnvironmentProblem(
                 f"failed to hand the instance to the proxy at {address}: {error}"
@@ -108,14 +103,29 @@ def _read_line(proxy: socket.socket) -> str:
         return lines.readline().decode().strip()
 
 
-def _last_proxy(state_dir: Path) -> str:
+def _last_proxy(state_dir: Path) -> Path | None:
     with contextlib.suppress(OSError, ValueError):
-        if not any((state_dir / name).exists() for name in STATE_FILES):
-            return (state_dir / MARKER).read_text().strip()
-    return ""
+        if not (state_dir / SUPERVISED_FILE).exists():  # a process of its own has that
+            return Path((state_dir / plan.PROXY_FILE).read_text().strip())
+    return None
 
 
-def _hand_over(proxy: socket.socket, name: str, state_dir: Path, attachment: Attachment) -> NoReturn:
+def fetch_state(state_dir: Path) -> None:
+    """Brings the saved state back from the proxy that has it, so that no start needs the servers."""
+    if (address := _last_proxy(state_dir)) is None:
+        return
+    files: list[int] = []
+    is_successor = plan.SUCCESSOR_VARIABLE in os.environ  # the instance there goes on if this one fails
+    names = b""
+    with contextlib.suppress(OSError, msgspec.DecodeError), _connect(address)[0] as proxy:
+        proxy.sendall(f"{'copy' if is_successor else 'take'} {state_dir.name}\n".encode())
+        names, files, _, _ = socket.recv_fds(proxy, select.PIPE_BUF, len(carried_state.NAMES))
+    carried_state.replace(state_dir, dict(zip(names.decode().split(), files, strict=False)))
+    for descriptor in files:
+        os.close(descriptor)
+
+
+def _hand_over(proxy: socket.socket, address: Path, state_dir: Path, attachment: Attachment) -> NoReturn:
     places = control, handover = control_socket(state_dir), handover_socket(state_dir)
     try:
         state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -127,6 +137,10 @@ def _hand_over(proxy: socket.socket, name: str, state_dir: Path, attachment: Att
     passed = list(
         Descriptors(to_log, os.dup(locker.socket.fileno()), os.open(state_dir, os.O_RDONLY), *bound)
     )
+    if attachment.has_moved:
+        files = carried_state.open_files(state_dir, is_for_successor=attachment.is_successor)
+        attachment.state_files = list(files)
+        passed += files.values()
     if attachment.is_successor:
         connections = [place.connect(OFFER_S) for place in (control, control, handover)]
         passed += (connection.detach() for connection in connections if connection)
@@ -140,19 +154,19 @@ def _hand_over(proxy: socket.socket, name: str, state_dir: Path, attachment: Att
     proxy.sendall(msgspec.json.encode(attachment, enc_hook=str) + b"\n")
     for descriptor in passed:
         os.close(descriptor)
-    _await_claim(proxy, log)
-    for place in places:
-        place.publish()
+    _await_claim(proxy, log, handover)
+    control.publish()
+    if not attachment.is_successor:
+        handover.publish()
     if attachment.is_successor:  # only now does systemd listen to this process
         systemd.store(LOCKER, [locker.socket.fileno()])
     with contextlib.suppress(OSError):
-        (state_dir / MARKER).write_text(f"{name}\n")
-    for file in STATE_FILES:
-        (state_dir / file).unlink(missing_ok=True)
+        (state_dir / plan.PROXY_FILE).write_text(f"{address}\n")
+    carried_state.replace(state_dir, {})
     _become_stand_in(proxy, log)
 
 
-def _await_claim(proxy: socket.socket, log: int) -> None:
+def _await_claim(proxy: socket.socket, log: int, handover: SocketFile) -> None:
     """Passes the log on meanwhile. Raises SystemExit if the instance ends first."""
     watched = [log, proxy.fileno()]
     code = None
@@ -162,6 +176,9 @@ def _await_claim(proxy: socket.socket, log: int) -> None:
                 watched.remove(log)
             continue
         match _read_line(proxy).split(" ", 1):
+            case ["publish"]:
+                handover.publish()
+                proxy.sendall(b"published\n")
             case ["claimed"]:
                 return
             case ["exit", text]:

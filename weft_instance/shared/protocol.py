@@ -2,17 +2,19 @@
 
 proxy to unit   its `Greeting`
 unit to proxy   `replace KEY`, if it runs another build; the proxy hangs up once its successor accepts
+                or `copy KEY` or `take KEY`, to which it answers with the names and descriptors of saved files
                 or `attach KEY` with the `Descriptors`, and then the `Attachment`
 
 From then on:
 
-proxy to unit   `claimed`: the instance is this process's, which now becomes the stand-in
+proxy to unit   `publish` the handover socket, in a hot restart; it answers `published`
+                `claimed`: the instance is this process's, which now becomes the stand-in
                 `notify TEXT` for systemd; `sync`, to which it answers `synced`
                 `succeed ENVIRONMENT`, to which it answers `started PID`; `kill PID`
                 `exit CODE`
 unit to proxy   `signal NAME`
 
-Only the greeting and `replace` cross versions, so they must stay as they are.
+Only the greeting, `replace`, `copy` and `take` cross versions, so they must stay as they are.
 """
 
 import sys
@@ -38,7 +40,8 @@ class Greeting(msgspec.Struct):
 
 
 class Descriptors(NamedTuple):
-    """In a hot restart, connections to the last process follow: two for control, and one for the handover."""
+    """The `state_files` follow. In a hot restart, so do connections to the last process: two for control, and
+    one for the handover."""
 
     log: int
     locker: int
@@ -51,9 +54,10 @@ class Attachment(msgspec.Struct):
     plan: str
     options: dict[str, Any]  # of the command line, against which later updates are read
     is_successor: bool
-    has_moved: bool  # the instance ran elsewhere last, so the proxy's state of it is outdated
+    has_moved: bool  # the instance ran elsewhere last, so the `state_files` replace the proxy's
     has_store: bool
     watchdog_s: float
+    state_files: list[str] = []
 
 
 def obstacle_in(api: ApiClient, instance: Instance, settings: Settings) -> str:

@@ -5,6 +5,7 @@ import contextlib
 import gc
 import logging
 import os
+import shutil
 import signal
 import socket
 from collections.abc import Callable, Mapping
@@ -20,7 +21,7 @@ from weft.api_client.client import ApiClient
 from weft.host import memory, open_files, systemd
 from weft.host.unix_sockets import peer_uid
 from weft.kernel.aio import Tasks, cancel_all, next_tick
-from weft.kernel.blocking import Threads
+from weft.kernel.blocking import Threads, on_disk
 from weft.kernel.errors import EnvironmentProblem, InvariantBroken, WeftError
 from weft.kernel.event_loop import EventLoop
 from weft.kernel.tenant import TENANT, Tenant
@@ -31,19 +32,18 @@ from ..supervisor.application_check import Checks
 from ..supervisor.instance import Instance, Registration
 from ..supervisor.live_settings import Reread
 from ..supervisor.supervisor import InstanceSupervisor
-from . import overload
+from . import carried_state, overload
 from .generations import Generations
 from .protocol import BUILD, LINE_BYTES_MAX, START_S, Attachment, Descriptors, Greeting, obstacle_in
 from .unit_link import UnitLink
 
 TICK_S = 1.0
 UNUSED_TICKS = 10  # without an instance, until the proxy exits; its socket starts it again
-SETTLED_TICKS = (
-    3,
-    20,
-    120,
-)  # after an instance has come or gone, memory is freed; timers may hold it a while
+# Memory is freed at these ticks after an instance has come or gone. Timers hold an ended one for a while.
+SETTLED_TICKS = (1, 4, 20, 120)
+STOP_S = 2.0  # for the open calls when the proxy itself is stopped
 REQUEST_BYTES_MAX = 512
+DESCRIPTORS_MAX = 16  # of an attachment
 
 log = structlog.get_logger(__name__)
 
@@ -88,16 +88,18 @@ class Proxy:
     async def run(self) -> None:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, self._stop, number)
+            loop.add_signal_handler(number, self._stop)
         self._listener.setblocking(False)
         self._accept_again()
         self._tasks.spawn_loop(self._generations.beat, "heartbeat")
-        self._tasks.spawn_loop(systemd.feed_watchdog, "watchdog")
+        watchdog = self._tasks.spawn_loop(systemd.feed_watchdog, "watchdog")
         self._tasks.spawn_loop(lambda: overload.watch(self._setup.name, self._tenants), "overload")
         log.info("ready", proxy=self._setup.name)
         unused_ticks = 0
         while self._units or (self._accepts and (unused_ticks < UNUSED_TICKS or self._generations.others())):
-            await next_tick(TICK_S if self._accepts else TICK_S / 10)
+            await next_tick(TICK_S / 10 if self._is_stopping else TICK_S)
+            if self._generations.is_replaced:
+                watchdog.cancel()  # systemd would log each message
             unused_ticks = 0 if self._units else unused_ticks + 1
             self._settled_ticks += 1
             if self._settled_ticks in SETTLED_TICKS:
@@ -111,10 +113,11 @@ class Proxy:
     def _accepts(self) -> bool:
         return not (self._is_stopping or self._generations.is_replaced)
 
-    def _stop(self, number: int) -> None:
+    def _stop(self) -> None:
+        """No instance drains in full, because none can return before the last one has ended."""
         self._is_stopping = True
         for link in list(self._links):
-            link.signal(number)
+            link.evict(STOP_S)
 
     # --- a unit ---
 
@@ -157,6 +160,8 @@ class Proxy:
                 match request.split():
                     case ["replace", key] if key in keys:
                         await self._replace(unit)
+                    case ["copy" | "take" as verb, key] if key in keys:
+                        await self._give_state(unit, self._setup.state_dir / key, keeps_it=verb == "copy")
                     case ["attach", key] if key in keys and len(passed) >= len(Descriptors._fields):
                         await self._attach(unit, key, user_id, passed)
         except (OSError, ValueError, msgspec.DecodeError) as error:
@@ -170,13 +175,26 @@ class Proxy:
         except EnvironmentProblem as error:
             unit.sendall(f"{error}\n".encode())
 
+    async def _give_state(self, unit: socket.socket, folder: Path, *, keeps_it: bool) -> None:
+        files = await on_disk(folder, lambda: carried_state.open_files(folder, is_for_successor=keeps_it))
+        try:
+            if not keeps_it:
+                await on_disk(folder, shutil.rmtree, folder, True)
+            socket.send_fds(unit, [f"{' '.join(files)}\n".encode()], list(files.values()))
+        finally:
+            _close_all(list(files.values()))
+
     async def _attach(self, unit: socket.socket, key: str, user_id: int, passed: list[int]) -> None:
         reader, writer = await asyncio.open_unix_connection(sock=unit.dup(), limit=LINE_BYTES_MAX)
         with contextlib.closing(writer):
             line = await asyncio.wait_for(reader.readline(), START_S)
             attachment = msgspec.json.decode(line, type=Attachment)
             state_dir = self._setup.state_dir / key
-            link = UnitLink(self._setup.name, state_dir, user_id, attachment, passed, writer)
+            files = dict(zip(attachment.state_files, passed[len(Descriptors._fields) :], strict=False))
+            if attachment.has_moved:
+                await on_disk(state_dir, carried_state.replace, state_dir, files)
+            sockets = [descriptor for descriptor in passed if descriptor not in files.values()]
+            link = UnitLink(self._setup.name, state_dir, user_id, attachment, sockets, writer)
             with contextlib.closing(link):
                 tenant = Tenant(self._tenants, logs.open_output(passed.pop(0), f"the log of {key}"))
                 _close_all(passed)
@@ -218,8 +236,6 @@ class Proxy:
                 raise EnvironmentProblem(f"a shared proxy cannot run this instance, because {obstacle}")
             api.token_file = None  # the unit's copy never changes
             tenant.log_level = logging.getLevelNamesMapping()[settings.sidecar.log_level.upper()]
-            if attachment.has_moved:
-                await link.forget_state()
             if self._is_stopping:
                 return 0
             settings = plan.Settings(
@@ -257,7 +273,7 @@ async def _receive(unit: socket.socket) -> tuple[str, list[int]]:
         await is_readable.wait()
     finally:
         loop.remove_reader(unit.fileno())
-    line, passed, _, _ = socket.recv_fds(unit, REQUEST_BYTES_MAX, len(Descriptors._fields) + 3)
+    line, passed, _, _ = socket.recv_fds(unit, REQUEST_BYTES_MAX, DESCRIPTORS_MAX)
     return line.decode(errors="replace"), passed
 
 

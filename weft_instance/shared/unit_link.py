@@ -89,6 +89,7 @@ class UnitLink(Home):
             handover_socket(state_dir), user_id, folder, own.handover, connections[2:]
         )
         self._on_signal: Callable[[int], None] = lambda _: None
+        self.evict: Callable[[float], None] = lambda _: None
         self._answers = asyncio.Queue[str](1)
         self._is_ready = asyncio.Event()
 
@@ -115,20 +116,18 @@ class UnitLink(Home):
             while line := await reader.readline():
                 word, _, rest = line.decode().strip().partition(" ")
                 if word == "signal":
-                    self.signal(signal.Signals[rest])
+                    self._on_signal(signal.Signals[rest])
                 elif self._answers.empty():
                     self._answers.put_nowait(rest)
-        self.signal(signal.SIGKILL)
-
-    def signal(self, number: int) -> None:
-        self._on_signal(number)
+        self.evict(0.0)
 
     async def forget_state(self) -> None:
         await on_disk_or(None, self._state_dir, shutil.rmtree, self._state_dir, True)
 
     # --- for the supervisor ---
 
-    def on_signals(self, handle: Callable[[int], None]) -> None:
+    def on_signals(self, handle: Callable[[int], None], evict: Callable[[float], None]) -> None:
+        self.evict = evict
         self._on_signal = handle
         self._is_ready.set()
 
@@ -156,7 +155,10 @@ class UnitLink(Home):
     def handover_socket(self, state_dir: Path) -> PrivateSocket:
         return self._handover
 
-    def on_claimed(self) -> None:
+    async def before_takeover(self) -> None:
+        await self.ask("publish")
+
+    def on_claimed(self, state_dir: Path) -> None:
         self.is_claimed = True
         self.say("claimed")
 

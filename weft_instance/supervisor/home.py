@@ -1,6 +1,7 @@
 """What a supervisor needs from the process that it runs in, and from that one's service manager."""
 
 import asyncio
+import contextlib
 import os
 import signal
 import sys
@@ -14,6 +15,7 @@ from weft.host.programs import installed_command
 
 from ..runner.application import FORWARDED
 from ..runner.held_sockets import HeldSockets
+from .plan import PROXY_FILE
 from .stored_sockets import Changes, store_in_systemd, stored_by_systemd
 
 
@@ -27,7 +29,8 @@ class Home:
         self.user_id = os.geteuid()
         self.has_store = systemd.has_store()  # it runs under Weft's unit
 
-    def on_signals(self, handle: Callable[[int], None]) -> None:
+    def on_signals(self, handle: Callable[[int], None], evict: Callable[[float], None]) -> None:
+        """`evict` ends the supervisor within so many seconds, and leaves the instance to the next one."""
         for number in (signal.SIGINT, signal.SIGTERM, *FORWARDED):
             asyncio.get_running_loop().add_signal_handler(number, handle, number)
 
@@ -54,8 +57,13 @@ class Home:
     def handover_socket(self, state_dir: Path) -> PrivateSocket:
         return handover_socket(state_dir)
 
-    def on_claimed(self) -> None:
-        """Called once the instance is ours."""
+    async def before_takeover(self) -> None:
+        """Here the handover socket takes its place by listening."""
+
+    def on_claimed(self, state_dir: Path) -> None:
+        """Called once the instance and its state directory are ours."""
+        with contextlib.suppress(OSError):
+            (state_dir / PROXY_FILE).unlink()
 
     def on_in_service(self) -> None:
         memory.trim_after_startup()

@@ -55,7 +55,7 @@ class LiveSettings:
         variables = self._updated | update.variables
         async with self._registering:
             before = registration.instance, registration.api
-            wanted = self._reread(registration.instance, variables)
+            wanted = await asyncio.to_thread(self._reread, registration.instance, variables)  # it may resolve
             if wanted is None:
                 return UpdateOutcome.NEEDS_RESTART
             instance, checks = wanted

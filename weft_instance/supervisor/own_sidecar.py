@@ -72,6 +72,9 @@ class OwnSidecar:
     def handover_socket(self, state_dir: Path) -> PrivateSocket:
         return self._home.handover_socket(state_dir)
 
+    async def before_takeover(self) -> None:
+        await self._home.before_takeover()
+
     def lend(self, sockets: Sockets) -> None:
         self._sockets.lend(sockets)
 

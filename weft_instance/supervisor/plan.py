@@ -14,6 +14,9 @@ from .application_check import Checks
 from .instance import Instance
 
 SUCCESSOR_VARIABLE = "WEFT_IS_SUCCESSOR"  # set for the new process of a hot restart
+PROXY_FILE = (
+    "proxy"  # in a state directory; it names the socket of the shared proxy that has the state instead
+)
 _OF_DESCRIPTORS = ("/dev/fd/", "/dev/stdin", "/proc/self/")  # they name other files in another process
 
 

@@ -110,7 +110,7 @@ class InstanceSupervisor:
         open_files.raise_limit()
         loop = asyncio.get_running_loop()
         self._exit: asyncio.Future[Callable[[], Awaitable[None]] | None] = loop.create_future()
-        self._home.on_signals(self._on_signal)
+        self._home.on_signals(self._on_signal, self._evict)
         with contextlib.closing(self._claim):
             if self._runner:
                 self._begin_under(self._runner)
@@ -148,13 +148,16 @@ class InstanceSupervisor:
             self._sidecar.reopen_logs()
         elif number in (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT):
             self._on_stop_signal(number)
-        elif number == signal.SIGKILL:  # of its unit's process, in a shared proxy
-            self._drain.skip_wait.set()
-            self._end(partial(self._leave_instance, 0.0))
         elif number in (signal.SIGUSR1, signal.SIGUSR2):
             log.warning(
                 "signal ignored: no application process to forward it to", signal=signal.Signals(number).name
             )
+
+    def _evict(self, grace_s: float) -> None:
+        self._end(partial(self._leave_instance, grace_s))
+        asyncio.get_running_loop().call_later(
+            grace_s, self._drain.skip_wait.set
+        )  # it may be draining already
 
     def _fail(self, error: Exception) -> None:
         """Makes `run` raise the error of a vital task, unless the supervisor is stopping already."""
@@ -313,7 +316,7 @@ class InstanceSupervisor:
     def _lock_state_dir(self) -> None:
         if self._state_dir:
             self._claim.lock_directory(self._state_dir)
-        self._home.on_claimed()
+            self._home.on_claimed(self._state_dir)
 
     # --- the sidecar ---
 

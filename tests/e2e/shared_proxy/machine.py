@@ -181,6 +181,9 @@ class Machine:
                 thread.join()
         assert not errors
 
+    def is_passing(self, name):
+        return bool(self.server.ok("GET", f"/v1/health/connect/{name}?passing"))
+
     def greet(self, name):
         return ask(self.units.state_dir(name), Request(Step.GREET))
 

@@ -5,6 +5,7 @@ import os
 import re
 import signal
 import socket
+import time
 from pathlib import Path
 
 import pytest
@@ -85,7 +86,18 @@ def test_reload_and_moves_fail_no_call_and_keep_connections(machine, undisturbed
                 eventually(lambda f=files, u=is_used: all(it.exists() == u for it in f), f"{folder} is right")
     assert statuses(counts) == {200}
     assert not (machine.units.folder / "lib/weft-proxy/other/web").exists()
-    eventually(lambda: "too many old processes" in machine.log("web"), "the oldest ends")
+
+
+def test_third_reload_ends_the_oldest_connections_and_the_second_does_not(machine):
+    machine.units.restart("web")
+    echoes = machine.connect("web")
+    for _ in range(2):
+        machine.reload("web")
+        time.sleep(1.5)  # the old instance counts by polling, and then has its drain of 2 s
+    assert echoes()
+    machine.reload("web")
+    eventually(lambda: not echoes(), "the connection ends")
+    machine.await_call("orders", "web")
 
 
 def test_failed_reload_changes_nothing(machine, undisturbed):
@@ -172,7 +184,27 @@ def test_proxy_takes_no_instance_without_the_folder_of_its_unit(machine):
         assert lines.read() == b""
 
 
+def test_stopped_proxy_does_not_wait_for_the_connections_of_an_instance(machine):
+    machine.units.services["db"].variables["WEFT_DRAIN_TIMEOUT"] = "1h"
+    machine.reload("db")
+    echoes = machine.connect("web")
+    os.kill(pid := machine.proxy_pid(), signal.SIGTERM)
+    eventually(lambda: not procfs.is_alive(pid), "it exits")
+    assert not echoes()
+    for pair in (*PAIRS, NEIGHBOUR):
+        machine.await_call(*pair)
+
+
 def test_killed_proxy_returns_with_all_instances_while_the_registry_is_down(machine):
+    """Also one whose move has failed late, when the new process had begun to save its state."""
+    eventually(lambda: all(map(machine.greet, machine.units.services)), "all answer")
+    unit = machine.units.services["web"]
+    usual = unit.variables
+    unit.variables = usual | {"WEFT_PROXY_SOCKET": "", "WEFT_ADMIN_ADDRESS": machine.agent.told["http"]}
+    assert (
+        machine.units.reload("web").returncode == 1 and (machine.units.state_dir("web") / "svid.pem").exists()
+    )
+    unit.variables = usual
     before = listener(machine.ports["web", "orders"])
     machine.server.signal(signal.SIGSTOP)
     machine.agent.kill()
@@ -186,8 +218,15 @@ def test_killed_proxy_returns_with_all_instances_while_the_registry_is_down(mach
         machine.server.signal(signal.SIGCONT)
 
 
-def test_stopped_proxy_drains_its_instances_and_their_units_start_again(machine):
-    pid = machine.proxy_pid()
-    os.kill(pid, signal.SIGTERM)
-    eventually(lambda: not procfs.is_alive(pid), "it exits")
-    machine.await_call("web", "orders")
+def test_saved_state_follows_an_instance_while_the_registry_is_down(machine):
+    places = {"main": "lib/weft-proxy/main", "other": "lib/weft-proxy/other", "": "lib/weft-service"}
+    if machine.agent.running:
+        machine.agent.kill()
+    machine.server.kill()
+    for change in (machine.units.restart, machine.reload):
+        for proxy in ("", "other", "main"):
+            machine.units.assign("quiet", proxy)
+            change("quiet")
+            machine.await_call("quiet", "orders", 403)
+            keys = [machine.units.folder / place / "quiet/svid.pem" for place in places.values()]
+            assert [key.exists() for key in keys] == [name == proxy for name in places]

@@ -11,11 +11,12 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack
+from urllib.request import urlopen
 
 import pytest
 
 from bench import procfs
-from tests.e2e.shared_proxy.machine import Echo, running_machine
+from tests.e2e.shared_proxy.machine import running_machine
 from tests.support.plugins.tiers import first_seeds
 from tests.support.processes import Child, open_files
 from tests.support.real_processes.servers import TOKEN
@@ -105,9 +106,11 @@ def test_instances_that_have_gone_leave_nothing_behind(machine):
     warm, count = 100, 1000
 
     def come_and_go(name):
-        machine.define(name, ["db"], application=None, WEFT_DRAIN_TIMEOUT="0s")
+        """It calls itself, or else the one that stays would have ever more callers and rules."""
+        machine.define(name, [name], application=None, WEFT_PORT=port, WEFT_DRAIN_TIMEOUT="0s")
         machine.units.start(name)
-        machine.connect(name)
+        url = f"http://127.0.0.1:{machine.ports[name, name]}/"
+        eventually(lambda: urlopen(url, timeout=20).close() is None, "it is called", despite=OSError)
         assert machine.units.stop(name) == 0
         machine.units.forget(name)
 
@@ -115,12 +118,11 @@ def test_instances_that_have_gone_leave_nothing_behind(machine):
         async def in_lanes():
             for some in itertools.batched(numbers, 4, strict=False):
                 await asyncio.gather(*(asyncio.to_thread(come_and_go, f"job-{number}") for number in some))
-                machine.close_connections()
 
         asyncio.run(in_lanes())
 
-    machine.define("db", application=Echo)
-    machine.start("db")
+    port = machine.define("stays").variables["WEFT_PORT"]
+    machine.start("stays")
     pid = machine.proxy_pid()
     ended_logs = open_files(pid).count("/dev/null")
 
@@ -134,8 +136,8 @@ def test_instances_that_have_gone_leave_nothing_behind(machine):
     after(range(warm, warm + count))
     await_collection()
     eventually(lambda: len(open_files(pid)) <= descriptors, "the descriptors are closed")
-    eventually(lambda: procfs.machine_mb([pid]) < size_mb + 4, "the memory is freed")
     print(f"{descriptors} descriptors, {size_mb:.1f} MB, then {procfs.machine_mb([pid]):.1f} MB")
+    eventually(lambda: procfs.machine_mb([pid]) < size_mb + 3, "the memory is freed")
 
 
 class Strikes:
@@ -187,10 +189,13 @@ class Strikes:
         self.units.restart(name)
 
     def deregister(self, name):
-        self.machine.agent.ok(
-            "PUT", f"/v1/agent/service/deregister/{name}-{self.units.services[name].variables['WEFT_PORT']}"
-        )
-        eventually(lambda: self.machine.server.knows(name), "it registers again")
+        def starts():
+            return self.machine.log(name).count('"event":"ready"')
+
+        before = starts()
+        port = self.units.services[name].variables["WEFT_PORT"]
+        self.machine.agent.ok("PUT", f"/v1/agent/service/deregister/{name}-{port}")
+        eventually(lambda: starts() > before, "its next sidecar serves")
 
 
 OF_ONE = ("crash", "reload", "restart", "move_and_return", "replace_token", "delete_token", "deregister")
@@ -219,6 +224,7 @@ def test_no_strike_mixes_up_identities_bytes_or_rules(machine, seed):
             for pair in pairs:
                 machine.await_call(*pair, 403 if pair in denied else 200)
             eventually(lambda: all(map(machine.greet, names)), "all answer")
+            eventually(lambda: all(map(machine.is_passing, names)), "all pass")
         for pair, seen in counts.items():
             right, wrong = (403, 200) if pair in denied else (200, 403)
             is_spared = kind in HARMLESS or (kind in OF_ONE and name not in pair)

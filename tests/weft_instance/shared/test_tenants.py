@@ -17,7 +17,7 @@ from weft.kernel.troubles import TROUBLES, Fault, Part, Trouble
 from weft.telemetry.output import ByTenant
 from weft_cli.doctor.troubles import Report, check_parts
 from weft_instance.shared import overload
-from weft_instance.shared.attach import STATE_FILES
+from weft_instance.shared.carried_state import NAMES
 from weft_instance.supervisor import mesh_discovery
 
 
@@ -99,4 +99,4 @@ async def test_busiest_instance_reports_an_overload_until_it_ends(tenants, monke
 def test_move_into_a_proxy_knows_every_state_file(tmp_path):
     state = StateDir(tmp_path, "")
     names = {file.name for file in (state.config, state.svid, state.servers)}
-    assert {*STATE_FILES} == {*names, SUPERVISED_FILE, mesh_discovery.FILE_NAME}
+    assert {*NAMES} == {*names, SUPERVISED_FILE, mesh_discovery.FILE_NAME}
