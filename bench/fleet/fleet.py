@@ -102,7 +102,7 @@ class Fleet:
         sources = [{"Name": caller, "Action": "deny" if caller == denied else "allow"} for caller in callers]
         return {"Kind": "service-intentions", "Name": service, "Sources": sources}
 
-    async def build(self) -> None:
+    async def build(self, *, has_calls: bool = True) -> None:
         cluster = self.cluster
         spawn = self.tasks.spawn
         gc.disable()  # a collection would make every simulated agent late
@@ -131,7 +131,8 @@ class Fleet:
         await each([*real.NODES, *(agent.node for agent in self.agents[:LOCKS:2])], self._lock)
         spawn(self._scrape(), "scrapes")
         spawn(real.keep_calling(cluster, url), "calls")
-        cluster.has_traffic.set()
+        if has_calls:
+            cluster.has_traffic.set()
         await asyncio.sleep(min(12, len(self.sidecars) / 40))
 
     async def measure(self, event: Awaitable[Json]) -> Json:

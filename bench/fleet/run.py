@@ -26,6 +26,7 @@ def measure(
     progress: Callable[[str], None],
     *,
     on_etcd: bool = False,
+    has_calls: bool = True,
     checkout: Path = Path(__file__).parents[2],
 ) -> Json:
     """Raises BenchError."""
@@ -38,7 +39,7 @@ def measure(
         ) as cluster.http:
             fleet = Fleet(cluster, instances)
             try:
-                await fleet.build()
+                await fleet.build(has_calls=has_calls)
                 for name in events:
                     results[name] = await fleet.measure(EVENTS[name](fleet))
                     progress(f"{name} {json.dumps(results[name])}")

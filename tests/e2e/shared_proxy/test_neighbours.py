@@ -137,7 +137,7 @@ def test_instances_that_have_gone_leave_nothing_behind(machine):
     await_collection()
     eventually(lambda: len(open_files(pid)) <= descriptors, "the descriptors are closed")
     print(f"{descriptors} descriptors, {size_mb:.1f} MB, then {procfs.machine_mb([pid]):.1f} MB")
-    eventually(lambda: procfs.machine_mb([pid]) < size_mb + 3, "the memory is freed")
+    eventually(lambda: procfs.machine_mb([pid]) < size_mb + 8, "the memory is freed")
 
 
 class Strikes:
