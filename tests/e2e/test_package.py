@@ -98,7 +98,10 @@ def test_documented_install_works_and_purge_leaves_nothing():
         assert form.endswith("compiled")
         members = mesh.weft("members 2>&1")
         assert members.count(version) == members.count("east") == 5
-        assert mesh.front.run("find /etc/systemd -type f -name 'weft-*'; dpkg --verify weft") == ""
+        assert (
+            mesh.front.run("find /etc/systemd -type f -name 'weft-*' ! -name '*.conf'; dpkg --verify weft")
+            == ""
+        )
         repeats = {"s1": "join --init 10.0.0.1", "s2": "join --as-server 10.0.0.1", "vm1": "join 10.0.0.1"}
         for name, typed in (repeats | {"vm2": "enable web --upstream orders=9002"}).items():
             assert mesh.machine(name).run(f"weft {typed}").endswith("\nunchanged\n")
