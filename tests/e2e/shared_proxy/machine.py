@@ -113,7 +113,7 @@ class Machine:
             ):
                 self.await_call(*pair)
 
-    def call(self, caller, destination, timeout_s=20):
+    def call(self, caller, destination, timeout_s=20, application=None):
         """Returns the status, or 0 without an answer. An answer must be the one for this very call."""
         path = f"/{uuid.uuid4()}"
         connection = http.client.HTTPConnection(
@@ -128,7 +128,7 @@ class Machine:
         finally:
             connection.close()
         if answer.status == 200:
-            assert json.loads(body) == [caller, destination, path], body
+            assert json.loads(body) == [caller, application or destination, path], body
         return answer.status
 
     def await_call(self, caller, destination, status=200):

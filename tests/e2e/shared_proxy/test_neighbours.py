@@ -11,7 +11,6 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack
-from urllib.request import urlopen
 
 import pytest
 
@@ -109,8 +108,7 @@ def test_instances_that_have_gone_leave_nothing_behind(machine):
         """It calls itself, or else the one that stays would have ever more callers and rules."""
         machine.define(name, [name], application=None, WEFT_PORT=port, WEFT_DRAIN_TIMEOUT="0s")
         machine.units.start(name)
-        url = f"http://127.0.0.1:{machine.ports[name, name]}/"
-        eventually(lambda: urlopen(url, timeout=20).close() is None, "it is called", despite=OSError)
+        eventually(lambda: machine.call(name, name, application="stays") == 200, "it is called")
         assert machine.units.stop(name) == 0
         machine.units.forget(name)
 
@@ -137,7 +135,8 @@ def test_instances_that_have_gone_leave_nothing_behind(machine):
     await_collection()
     eventually(lambda: len(open_files(pid)) <= descriptors, "the descriptors are closed")
     print(f"{descriptors} descriptors, {size_mb:.1f} MB, then {procfs.machine_mb([pid]):.1f} MB")
-    eventually(lambda: procfs.machine_mb([pid]) < size_mb + 8, "the memory is freed")
+    # An instance takes 600 kB. The caches of endpoints are not full yet, and the heap is fragmented.
+    eventually(lambda: procfs.machine_mb([pid]) < size_mb + count * 0.015, "the memory is freed")
 
 
 class Strikes:
