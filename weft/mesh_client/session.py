@@ -215,8 +215,9 @@ class Session:
                     watchdog.is_listening = False
                     outbox.put_nowait(await self._answer(delta, take))
                     watchdog.on_message(delta.heartbeat_ms)
-                    for other in link.watchdogs if delta.heartbeat_ms else ():
-                        other.on_heartbeat(delta.heartbeat_ms)
+                    if delta.heartbeat_ms:
+                        for other in link.watchdogs:
+                            other.on_heartbeat(delta.heartbeat_ms)
         except RegistryUnreachable:
             if not watchdog.has_fired:
                 raise

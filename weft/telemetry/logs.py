@@ -54,8 +54,9 @@ def configure(
     # Tracebacks are plain, because pretty ones print local variables, which may hold secrets.
     # Redaction comes after them, so that it covers tracebacks too.
     ending: list[Processor] = [structlog.processors.format_exc_info, redact, FEED, render]
+    by_tenant: list[Processor] = [partial(_drop_below_level, threshold)] if has_tenants else []
     structlog.configure(
-        processors=[*[partial(_drop_below_level, threshold)] * has_tenants, *shared, *ending],
+        processors=[*by_tenant, *shared, *ending],
         wrapper_class=structlog.make_filtering_bound_logger(logging.DEBUG if has_tenants else threshold),
         logger_factory=structlog.PrintLoggerFactory(out),
         cache_logger_on_first_use=stream is None,

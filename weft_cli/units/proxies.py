@@ -69,7 +69,10 @@ def assign(key: str, name: str) -> bool:
         systemd.listen(_instance(SOCKET, name))
         systemd.write(_drop_in(key), _render(key, name), 0o644)
     if name != before or systemd.show(systemd.sidecar_unit(key), "NeedDaemonReload") == "yes":
-        systemd.remove_with_folders(*[_drop_in(key)] * (name == NONE))
+        if name == NONE:
+            systemd.remove_with_folders(_drop_in(key))
+        else:
+            systemd.reload()
     return name != before
 
 

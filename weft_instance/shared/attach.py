@@ -126,10 +126,11 @@ def fetch_state(state_dir: Path) -> None:
 
 
 def _hand_over(proxy: socket.socket, address: Path, state_dir: Path, attachment: Attachment) -> NoReturn:
-    places = control, handover = control_socket(state_dir), handover_socket(state_dir)
+    control = control_socket(state_dir)
+    handover = handover_socket(state_dir)
     try:
         state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        bound = [place.bind().detach() for place in places]
+        bound = [place.bind().detach() for place in (control, handover)]
     except OSError as error:
         raise DataDirProblem(f"state directory {state_dir}: {error.strerror}") from None
     locker = Locker()
@@ -156,10 +157,10 @@ def _hand_over(proxy: socket.socket, address: Path, state_dir: Path, attachment:
         os.close(descriptor)
     _await_claim(proxy, log, handover)
     control.publish()
-    if not attachment.is_successor:
-        handover.publish()
     if attachment.is_successor:  # only now does systemd listen to this process
         systemd.store(LOCKER, [locker.socket.fileno()])
+    else:
+        handover.publish()
     with contextlib.suppress(OSError):
         (state_dir / plan.PROXY_FILE).write_text(f"{address}\n")
     carried_state.replace(state_dir, {})

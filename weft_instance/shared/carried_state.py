@@ -16,7 +16,9 @@ NAMES = (SUPERVISED_FILE, "config", "svid.pem", "servers", "discovery.json")
 def open_files(folder: Path, *, is_for_successor: bool) -> dict[str, int]:
     """A successor gets no credential. It saves the one that it inherits, so a failed one leaves none."""
     files = {}
-    for name in NAMES[is_for_successor:]:
+    for name in NAMES:
+        if is_for_successor and name == SUPERVISED_FILE:
+            continue
         with contextlib.suppress(OSError):
             files[name] = os.open(folder / name, os.O_RDONLY)
     return files
