@@ -95,7 +95,13 @@ ada weft intention delete web@west orders --cluster east
 ada weft intention delete web@east orders --cluster west
 await_page "she has closed the way from east to west" '^403 ' $EAST/peer
 await_page "and the way back" '^403 ' $WEST/peer
-ada weft apply "$FILES/config/everywhere" --cluster east,west --accept drift # it reverts her deletions
+# The folder reverts her deletions, so each cluster refuses it, and gives the id that accepts that.
+accept=()
+for cluster in east west; do
+  refusal=$(refused on_laptop weft plan "$FILES/config/everywhere" --cluster $cluster 2>&1)
+  accept+=(--accept "${refusal##* }")
+done
+ada weft apply "$FILES/config/everywhere" --cluster east,west "${accept[@]}"
 await_page "one command has opened the way again" '^200 .*west-v1' $EAST/peer
 await_page "and the way back" '^200 .*east-v1' $WEST/peer
 east weft acl token delete --subject ada

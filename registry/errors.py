@@ -26,6 +26,7 @@ RegistryError
 └── UnknownCommand        unexpected: a newer server's command; this server halts
 """
 
+from collections.abc import Sequence
 from enum import IntEnum
 
 from weft.kernel.codes import UNCODED, Code, Coded
@@ -37,6 +38,7 @@ from weft.kernel.errors import (
     UsageError,
     WeftError,
 )
+from weft.protocol.overrides import PROBLEM_CHARS_MAX, describe_refusal, list_within
 
 
 class RegistryError(WeftError):
@@ -67,6 +69,16 @@ class NotFound(CommandRefused):
 
 class Conflict(CommandRefused):
     """Expected. A compare-and-set failed. The caller must read the row again before it retries."""
+
+
+class NotAccepted(Conflict):
+    """Expected. A write would do more than its request names. `needed` is the id that accepts `findings`."""
+
+    def __init__(self, findings: Sequence[str], needed: str, other_way: str = "") -> None:
+        super().__init__(describe_refusal(findings, [needed], other_way))
+        self.coded = Coded(
+            Code.NOT_ACCEPTED, {"accept": needed, "problem": list_within(findings, PROBLEM_CHARS_MAX)}
+        )
 
 
 class Changed(Conflict):

@@ -51,6 +51,7 @@ from .control_plane.load_reports import LoadReporter
 from .control_plane.subscription import Subscription, version_of
 from .gateways.placeholder_cert import sign_or_placeholder
 from .lifecycle.handover import Handover, Takeover, inherit_sockets
+from .lifecycle.relatives import Relatives
 from .lifecycle.serving import MakeSwitch, Serving, Switch, make_engine
 from .lifecycle.sockets import Binder, Sockets
 from .lifecycle.successor import Successor
@@ -154,6 +155,8 @@ class Sidecar:
         self._sinks = Sinks(self._telemetry, clock)
         self._takeover = self._inherit_sockets()
         inherited = self._takeover.sockets if self._takeover else ()
+        self._relatives = Relatives(self._session.send_heartbeat)
+        self._session.other_processes = self._relatives.count
         self._sockets = Sockets(config.workers, inherited)
         self._successor = Successor()
         self._handover: Handover | None = None
@@ -332,7 +335,7 @@ class Sidecar:
         if self._config.state_dir is not None:
             succeed = _refuse_reload if self._supervisor else self._successor.run
             place = self._handover_socket(self._config.state_dir)
-            self._handover = Handover(place, self._sockets, self._on_replaced, succeed)
+            self._handover = Handover(place, self._sockets, self._relatives, self._on_replaced, succeed)
             self._handover.start()
         if self._takeover is not None:
             self._sockets.take_over()
@@ -384,8 +387,10 @@ class Sidecar:
 
     def _subscribe(self, svid: Svid, cached: Snapshot | None) -> None:
         self._session.has_unsaved_rules = self._has_unsaved_rules
+        if self._takeover:
+            self._takeover.introduce_to(self._relatives)
         if self._writer:
-            self._writer.call_when_rules_are_saved(self._session.report_saved)
+            self._writer.call_when_rules_are_saved(self._session.send_heartbeat)
         on_demand = self._config.workers == 1  # workers do not report their upstreams
         subscription = Subscription(
             self._session,
@@ -538,6 +543,7 @@ class Sidecar:
         await self._admin.close()
         await self._session.close()
         self._sockets.close()
+        self._relatives.close()
         log.info("stopped")
 
 

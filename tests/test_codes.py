@@ -227,6 +227,7 @@ CASES = [
     case(Code.NO_LEADER, "No cluster leader", agent_tries_another_server),
     case(Code.NO_LEADER, "No cluster leader", command_says(500, "snapshot save a.snap", "add --stale")),
     case(Code.NOT_FOUND, "Cannot find token to delete", revocation_goes_on),
+    case(Code.NOT_ACCEPTED, "nothing was written: this would widen", is_shown_whole),
     case(Code.NOT_FOUND, 'Peering not found for "a"', command_says(404, "peering status a", "no peering a")),
     case(Code.NOT_SAVED, "the change is in force but not saved yet", registration_fails),
     case(Code.PERMISSION_DENIED, DENIAL, plan_says(403, "mesh/web.json"), name="web"),

@@ -4,10 +4,10 @@ If that server does not answer, the agent tries the next server at once, because
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from typing import Any, Protocol
 
 import grpc
 import structlog
@@ -52,6 +52,17 @@ ADDRESSES_MAX = 32  # server addresses that the agent remembers, both current an
 type _LeaseCall = grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply]
 
 
+TOKEN_DELETED = "the agent's token was deleted"
+
+
+class TokenCache(Protocol):
+    """See `RemoteCallers`."""
+
+    def cached_names(self) -> frozenset[str]: ...
+
+    async def renew(self, names: Collection[str]) -> None: ...
+
+
 class KeepAlive:
     """Holds the lease and renews the certificate, in two background tasks.
 
@@ -75,8 +86,10 @@ class KeepAlive:
         self.is_lease_pending = False  # the servers have yet to decide which machine holds the lease
         self.is_leaderless = False  # the lease's server has no leader
         self.failure = ""
+        self.token_cache: TokenCache | None = None  # set it before `start`
         self.is_leaving = False  # see `Ending`; set it before `close`
         self.is_refused = False  # a server has refused the certificate
+        self.lacks_token = False  # a server has said that the agent's token was deleted
         self.clock_ahead_s = 0.0  # this machine's time minus the servers' time
         self._server_clock: float | None = None  # the servers' time minus the monotonic clock
         self._on_reply = on_reply
@@ -274,6 +287,7 @@ class KeepAlive:
         """Holds the lease. Returns True if the agent wants to reconnect, as with a new certificate, and False
         if the server ends the lease. Raises JoinRefused, ServersUnreachable."""
         call = channel.open_lease()
+        listed: frozenset[str] | None = None
         leave_at = self._clock.monotonic() + rebalance_after_s(self._random())
         try:
             await self._send(call, pb.LeaseRequest(hello=self._hello()), connect_s)
@@ -283,6 +297,9 @@ class KeepAlive:
                 if reply is None:
                     return False
                 self._admit(channel.address, reply.lineage)
+                self.lacks_token = reply.lacks_token
+                if reply.lacks_token:
+                    raise JoinRefused(TOKEN_DELETED)
                 self.failure = ""
                 self.is_refused = False
                 self.is_lease_pending = reply.waits
@@ -296,7 +313,9 @@ class KeepAlive:
                 if reply.waits:
                     continue
                 self._apply_reply(reply)
-                if await self._wait_for_reconnect(reply.keepalive_ms / 1000):
+                if reply.outdated_tokens and self.token_cache:
+                    await self.token_cache.renew(frozenset(reply.outdated_tokens))
+                elif await self._wait_for_reconnect(reply.keepalive_ms / 1000):
                     if self._is_closing:
                         await self._end_lease(call)
                     return True
@@ -304,6 +323,9 @@ class KeepAlive:
                     self._server_index = int(self._random() * 1_000_000)
                     return True
                 keepalive = pb.KeepAlive(troubles=own_troubles())
+                if self.token_cache and (names := self.token_cache.cached_names()) != listed:
+                    keepalive.cached_tokens.CopyFrom(pb.CachedTokens(names=names))
+                    listed = names
                 await self._send(call, pb.LeaseRequest(keepalive=keepalive), REPLY_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
             raise channel.translate_error(error) from None

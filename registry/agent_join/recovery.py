@@ -23,7 +23,7 @@ from ..identity.join_text import JoinText
 from .errors import CertificateTimeInvalid, JoinRefused, NameRefused, ServersUnreachable, UntrustedServer
 from .files import Membership, MembershipFiles
 from .joining import pinned_endpoint, request_join, request_rejoin, tls_context_for
-from .keepalive import KeepAlive
+from .keepalive import TOKEN_DELETED, KeepAlive
 from .known_lineage import KnownLineage
 from .lookup import Endpoint, look_up_cluster
 from .membership_state import MembershipStatus, State
@@ -72,6 +72,7 @@ class Recovery:
         self._seeds = tuple(seeds)
         self._tokens = tokens
         self._proof = proof
+        self._spent: JoinText | None = None  # the last join token that was to replace a deleted token
 
     async def attempt(self, text: JoinText | None, *, as_stranger: bool = False) -> MembershipStatus | None:
         """Makes one recovery attempt. Returns None if the agent got a new certificate, or else its current
@@ -91,6 +92,8 @@ class Recovery:
                     return None
                 if obstacle := self._certificate_problem(answer.cluster):
                     return await self._rejoin(session, endpoint, text, obstacle)
+                if self._keepalive.lacks_token:
+                    return await self._replace_token(session, endpoint, text)
             except CertificateTimeInvalid as error:
                 now = datetime.fromtimestamp(self._keepalive.local_time(), UTC)
                 return MembershipStatus(
@@ -192,6 +195,16 @@ class Recovery:
         await self._keepalive.adopt_membership(Membership.from_response(membership.node, key, answer))
         log.info("agent rejoined the cluster", node=membership.node, server=endpoint.address, after=obstacle)
         return None
+
+    async def _replace_token(
+        self, session: aiohttp.ClientSession, endpoint: Endpoint, text: JoinText | None
+    ) -> MembershipStatus | None:
+        """Only a valid join token brings a new token. With any other, the servers renew the certificate."""
+        if text is None or text == self._spent:
+            return MembershipStatus(State.EXPIRED, f"{TOKEN_DELETED}, and it has no new join token")
+        status = await self._rejoin(session, endpoint, text, TOKEN_DELETED)
+        self._spent = text
+        return status
 
     async def _join(self, session: aiohttp.ClientSession, endpoint: Endpoint, text: JoinText) -> None:
         """Joins at `endpoint` with the join token `text`, then uses and saves the new membership.

@@ -6,11 +6,13 @@ soon as on the servers. While no server answers, the down policy decides (Consul
 
 import asyncio
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 from typing import Any, Protocol
+from urllib.parse import urlencode
 
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
@@ -26,12 +28,13 @@ from ..catalog.tables.acl_roles import Grants, NodeIdentity, ServiceIdentity
 from ..catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR, Login, Token
 from ..errors import NoServers
 from ..identity.errors import TokenUnknown
+from ..liveness.cached_tokens import ANY, CACHED_MAX, machine_token_name
 from .exchange import ServerResponse
 
 FRESH_S = 0.05  # how long a token lookup is reused: half the time within which a changed policy must apply
 RETRY_S = 1.0  # the pause between lookups while no server answers, so that most requests do not wait
 PATIENCE_S = 3.0  # for the lookup of a cached token; a supervisor gives up its health report after 5 s
-CACHED_MAX = 4096  # cached tokens; a full cache is cleared
+RENEW_S = 1.5  # for the look-ups of outdated tokens, which delay a heartbeat
 SELF = "/v1/acl/token/self?expanded"
 NEVER = float("inf")
 UNVERIFIED = "unverified: no server was reachable"  # the audit log's actor for a token that is not cached
@@ -73,7 +76,10 @@ class RemoteCallers:
         datacenter: str,
         clock: Clock,
         down_policy: DownPolicy = DownPolicy.EXTEND_CACHE,
+        node: str = "",
     ) -> None:
+        self._node = node
+        self._look_up = f"{SELF}&{urlencode({'agent-node': node})}" if node else SELF
         self.default_allow = False
         self._down_policy = down_policy
         self._is_cut_off = False
@@ -110,6 +116,37 @@ class RemoteCallers:
         else:
             await self._refresh_locked(secret, since)
 
+    def cached_names(self) -> frozenset[str]:
+        """Names the tokens that would work here in an outage. A local secret does so without a look-up."""
+        if self._down_policy is DownPolicy.DENY:
+            return frozenset()
+        if self._down_policy is DownPolicy.ALLOW:
+            return frozenset([ANY])
+        names = (self._name_of(token.caller) for token in self._cache.values() if token.caller)
+        return frozenset([machine_token_name(self._node), *names])
+
+    async def renew(self, names: Collection[str]) -> None:
+        """Looks these tokens up again, because they have lost rights. Forgets those that get no answer."""
+        since = self._clock.monotonic()
+
+        def outdated() -> list[str]:
+            old = ((secret, token.caller) for secret, token in self._cache.items() if token.asked_at < since)
+            return [
+                secret
+                for secret, caller in old
+                if caller and (ANY in names or self._name_of(caller) in names)
+            ]
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RENEW_S):
+                for secret in [*self._locks, *outdated()]:  # a look-up under way may bring old rights
+                    await self._refresh_locked(secret, since)
+        for secret in outdated():
+            del self._cache[secret]
+
+    def _name_of(self, caller: Caller) -> str:
+        return machine_token_name(self._node) if caller.runs else caller.accessor_id
+
     def _needs_refresh(self, secret: str, since: float) -> bool:
         token = self._cache.get(secret)
         is_current = token is not None and self._is_fresh(token) and token.asked_at >= since
@@ -134,7 +171,7 @@ class RemoteCallers:
     async def _fetch_token(self, secret: str) -> None:
         asked_at = self._clock.monotonic()
         try:
-            token = self._parse_token(await self._servers.request("GET", SELF, secret), asked_at)
+            token = self._parse_token(await self._servers.request("GET", self._look_up, secret), asked_at)
         except WeftError:
             token = None
         self._is_cut_off = token is None

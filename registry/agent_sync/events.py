@@ -9,7 +9,6 @@ from ..api.http.handling import Call
 from ..api.http.respond import TEXT_TYPE, Reply
 from ..api.kv.event import EVERY_NODE, event_index
 from ..catalog.tables.events import EVENTS_MAX, Event, matches_node
-from ..identity.management import extract_token
 from .server_client import REQUEST_TIMEOUT_S, ServerClient
 
 PATH = "/v1/event/list"
@@ -31,7 +30,7 @@ class LocalEvents:
         """Blocks until the last event of the filtered list changes. Raises NoServers, BadRequest."""
         query = call.query
         now = call.parts.clock.monotonic
-        secret = extract_token(query.text("token"), call.headers) or call.parts.tokens.get("default")
+        secret = call.token.secret
         passed_on = [pair for pair in query.pairs() if pair[0] not in _LOCAL_PARAMS]
         target = f"{PATH}?{urlencode([(EVERY_NODE.name, ''), *passed_on])}"
         client_index = query.index()

@@ -5,7 +5,7 @@ headers (RFC 9110, 7.6.1) are dropped in both directions.
 """
 
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from urllib.parse import unquote_plus
 
 import structlog
@@ -22,11 +22,12 @@ from ..api.http.body import read_body
 from ..api.http.errors import BodyTooLarge, NotFound, ValueTooLarge
 from ..api.http.origin import FORWARDED_FOR, forwarded_for_value
 from ..api.http.query import Query
+from ..api.http.request_token import RequestToken
 from ..api.link_frames import PART_BYTES
 from ..api.route_table import WITHOUT_V1, Paths
 from ..cluster.forward import FORWARDED
 from ..errors import OutcomeUnknown
-from ..identity.management import DEFAULT_TOKEN_HEADER, extract_token, token_header
+from ..identity.management import DEFAULT_TOKEN_HEADER, token_header
 from .cached_reads import CachedReads, parse_cache_control
 from .exchange import REQUEST_TIMEOUT_S, BodyStream, OpenResponse, ServerRequest
 from .headers import HOP_BY_HOP, strip_hop_by_hop
@@ -56,18 +57,15 @@ class TooManyForwards(UsageError):
 
 
 class Forwarder:
-    """Forwards API requests to a server. A request without a token gets `default_token`."""
+    """Forwards API requests to a server."""
 
-    def __init__(
-        self, servers: ServerClient, reads: CachedReads, default_token: Callable[[], str], own: OwnNode
-    ) -> None:
+    def __init__(self, servers: ServerClient, reads: CachedReads, own: OwnNode) -> None:
         self._servers = servers
         self._reads = reads
-        self._default_token = default_token
         self._own = own
         self._count = 0
 
-    async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def handle(self, request: web.BaseRequest, token: RequestToken) -> web.StreamResponse:
         """Forwards a client's request to a server, and relays the response.
 
         Raises NoServers, OutcomeUnknown, BodyTooLarge, TooManyForwards, BadRequest.
@@ -76,11 +74,11 @@ class Forwarder:
             raise TooManyForwards(f"over {FORWARDS_MAX} requests are in flight; retry later")
         self._count += 1
         try:
-            return await self._forward(request)
+            return await self._forward(request, token)
         finally:
             self._count -= 1
 
-    async def _forward(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def _forward(self, request: web.BaseRequest, token: RequestToken) -> web.StreamResponse:
         method = request.method
         url = request.rel_url
         path = request.path
@@ -91,10 +89,9 @@ class Forwarder:
             await self._own.wait_for_sync()
         sent, whole = self._own.add_node_name(method, path, strip_token_param(url.raw_path_qs), whole)
         query = Query(url.query)
-        token = extract_token(query.text("token"), request.headers)
-        secret = token or self._default_token()
+        secret = token.secret
         headers = _forward_headers(request, secret)
-        if secret and not token and path.startswith("/v1/acl/"):
+        if secret and token.is_default and path.startswith("/v1/acl/"):
             # Mark the token as the agent's default, so that the server does not reveal or revoke it.
             headers[DEFAULT_TOKEN_HEADER] = "1"
         is_read = method == "GET" and whole is None and path in CATALOG_READS

@@ -236,7 +236,7 @@ class _Link:
             self._outbox.put(encode(ResponseFrame(ask.id, 429, {}, b"", True)))
             return
         blocks = ask.method == "GET" and "index=" in ask.target
-        secret = request.headers.get("X-Consul-Token", "") if blocks else ""
+        secret = (request.headers.get("X-Consul-Token") or ANONYMOUS_SECRET) if blocks else ""
         carried = self._running[ask.id] = _Stream(ask.id, request, secret)
         self._spawn(carried)
 
@@ -291,7 +291,6 @@ class _Link:
         path, _, query = ask.target.partition("#")[0].partition("?")
         headers = CIMultiDict(ask.headers)
         headers["Host"] = self._host
-        headers["X-Consul-Token"] = headers.get("X-Consul-Token") or ANONYMOUS_SECRET  # never our default
         url = URL.build(path=path, query_string=query, encoded=True)
         return BufferedRequest(self._opening, ask.method, url, headers, ask.body)
 

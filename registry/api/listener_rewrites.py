@@ -5,22 +5,16 @@ server applies the same rules.
 """
 
 from collections.abc import Iterable
-from contextlib import suppress
 
 from aiohttp import web
 from multidict import CIMultiDict
 
 from weft.kernel.addresses import is_ip, split_authority
 
-from ..catalog.tables.acl_tokens import ANONYMOUS_SECRET
 from ..host import LOOPBACK
-from ..identity.errors import TokenUnknown
-from ..identity.management import extract_token
 from ..ui.settings import UiSettings
 from .http import origin
-from .http.current_caller import caller_for_token
 from .http.errors import Forbidden
-from .http.handling import Dependencies
 from .http.loopback_guard import check_origin
 from .ui.gate import copy_headers
 
@@ -28,8 +22,7 @@ from .ui.gate import copy_headers
 class ListenerRewrites:
     """Rewrites requests by listener. `names` are the plain HTTP listener's host names, in lower case."""
 
-    def __init__(self, parts: Dependencies, names: Iterable[str], ui: UiSettings) -> None:
-        self._parts = parts
+    def __init__(self, names: Iterable[str], ui: UiSettings) -> None:
         self._names = frozenset(names)
         self._proxied = {host for address in ui.addresses for host in address.hosts}
 
@@ -41,8 +34,7 @@ class ListenerRewrites:
         return request.clone(headers=headers, remote=LOOPBACK)
 
     async def rewrite_plain(self, request: web.BaseRequest) -> web.BaseRequest:
-        """Marks the request as remote, and withholds the default token from it. Raises Forbidden and the
-        errors of `caller_for_token`."""
+        """Marks the request as remote, so that it gets no default token. Raises Forbidden."""
         headers = copy_headers(request)
         # BrowserGate checks the host names of reverse proxies.
         if headers.get("Host", "").lower() not in self._proxied:
@@ -50,11 +42,6 @@ class ListenerRewrites:
         headers.popall("Upgrade", None)
         headers.add(origin.FORWARDED_FOR, "unknown")
         headers[origin.PLAIN] = "true"
-        headers["X-Consul-Token"] = extract_token("", headers) or ANONYMOUS_SECRET
-        # The result is unused. On an agent, resolving a token refreshes the cached default ACL policy, which
-        # BrowserGate checks next.
-        with suppress(TokenUnknown):
-            await caller_for_token(self._parts, extract_token(request.query.get("token", ""), headers))
         return request.clone(headers=headers)
 
     async def rewrite_shared(self, request: web.BaseRequest) -> web.BaseRequest:

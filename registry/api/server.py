@@ -6,7 +6,7 @@
 import asyncio
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import aclosing, nullcontext, suppress
+from contextlib import aclosing, nullcontext
 from functools import partial
 from typing import IO, cast
 
@@ -20,11 +20,9 @@ from weft.kernel.errors import PortTaken
 
 from ..acl.caller import Caller, PermissionDenied, ReadFilter
 from ..audit.errors import AuditUnavailable
-from ..catalog.tables.acl_tokens import ANONYMOUS_SECRET
 from ..errors import NoServers, NotReady, RetryLater
 from ..filter.expression import Row, compile_filter
 from ..identity.errors import TokenUnknown
-from ..identity.management import extract_token
 from ..limits.errors import TooSlow
 from ..limits.refusals import Limit
 from ..limits.requests import Kind
@@ -41,19 +39,19 @@ from .http.audit import AuditContext
 from .http.body import buffer_request, iter_body, read_body
 from .http.errors import BadRequest, BodyTooLarge, Forbidden
 from .http.handling import Call, CallHandler, Dependencies, match_all
-from .http.machine_token import with_machine_token
 from .http.parameters import NOTE
 from .http.query import Consistency, Query
 from .http.read_barrier import catch_up
 from .http.reads import ParsedRead, Reads, mark_filtered, query_meta
 from .http.request import BufferedRequest, Request
+from .http.request_token import Browser, RequestToken, token_of
 from .http.respond import Reply, compress_reply, error_reply, response_headers
 from .http.route import Requires, Route
 from .http.to_leader import forward_to_leader, is_for_leader
 from .link import Links
 from .redirects import redirect
 from .route_table import RouteTable
-from .ui.gate import BrowserGate, copy_headers
+from .ui.gate import BrowserGate
 
 log = structlog.get_logger(__name__)
 
@@ -64,6 +62,7 @@ BACKLOG = 1024  # connections that wait to be accepted
 SHUTDOWN_S = 2.0  # how long a shutdown waits for requests; blocking queries are aborted, others are quick
 _NO_OPTIONS = blocking.QueryOptions(Consistency.DEFAULT)
 
+Fallback = Callable[[web.BaseRequest, RequestToken], Awaitable[web.StreamResponse]]
 Admit = Callable[[], Awaitable[Caller]]
 """Resolves the caller's current rights, and raises if the route's guard refuses them."""
 
@@ -75,7 +74,7 @@ class Api:
         self,
         parts: Dependencies,
         routes: tuple[Route, ...],
-        fallback: Handler | None = None,
+        fallback: Fallback | None = None,
         ui: UiSettings = DEFAULT_UI,
     ) -> None:
         self._parts = parts
@@ -149,6 +148,7 @@ class Api:
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Serves a request. If the response breaks off, aborts the connection so that the client notices."""
         try:
+            browser = None
             if self._gate.applies_to(request):
                 try:
                     entered = await self._gate.serve_or_rewrite(request)
@@ -156,31 +156,18 @@ class Api:
                     return await self._respond(request, error_reply(error))
                 if isinstance(entered, web.Response):
                     return entered
-                request = entered
+                request, browser = entered
             elif self._is_link_upgrade(request) and (ended := await self._links.accept(request)) is not None:
                 return ended
-            request = await with_machine_token(self._parts.machine, self._without_default_token(request))
             if moved := redirect(request.rel_url):
                 return await self._respond(request, moved)
             if self._fallback and not self._table.has_path(request.path):
-                return await self._forward(request, self._fallback)
-            return await self._respond(request, await self._serve_and_audit(request))
+                return await self._forward(request, browser, self._fallback)
+            return await self._respond(request, await self._serve_and_audit(request, browser))
         except ConnectionResetError:
             if request.transport:
                 request.transport.abort()
             return web.Response()  # never sent; raising would make aiohttp log a traceback
-
-    def _without_default_token(self, request: web.BaseRequest) -> web.BaseRequest:
-        """Makes another machine's HTTPS request anonymous if it has no token. The default token is meant for
-        this machine's programs."""
-        if not (self._parts.tokens.get("default") and request.secure):
-            return request
-        if origin.is_local_request(request.remote or "", request.headers):
-            return request
-        headers = copy_headers(request)
-        with suppress(TokenUnknown):  # the request gets this error when it is served
-            headers["X-Consul-Token"] = extract_token("", request.headers) or ANONYMOUS_SECRET
-        return request.clone(headers=headers)
 
     def _is_link_upgrade(self, request: web.BaseRequest) -> bool:
         """Whether an agent is opening its WebSocket link to this server. A browser never gets here: its
@@ -188,6 +175,7 @@ class Api:
         return request.path == link_frames.PATH and request.method == "GET" and self._parts.is_server
 
     async def _serve_link_request(self, request: BufferedRequest) -> Reply:
+        browser = None
         if self._gate.applies_to(request):
             try:
                 entered = await self._gate.serve_or_rewrite(request.without_body())
@@ -195,10 +183,11 @@ class Api:
                 return error_reply(error)
             if isinstance(entered, web.Response):
                 return error_reply(Forbidden("The web UI is not served on an agent's link"))
+            plain, browser = entered
             request = BufferedRequest(
-                request.opening, entered.method, entered.rel_url, entered.headers, request.body
+                request.opening, plain.method, plain.rel_url, plain.headers, request.body
             )
-        return await self._serve_and_audit(request)
+        return await self._serve_and_audit(request, browser)
 
     async def _respond(self, request: web.BaseRequest, reply: Reply) -> web.StreamResponse:
         reply = compress_reply(reply, request.headers.get("Accept-Encoding", ""))
@@ -209,12 +198,12 @@ class Api:
                 return await _send_stream(request, reply.status, reply.stream, headers)
         return web.Response(status=reply.status, body=reply.body, headers=headers)
 
-    async def _serve_and_audit(self, request: Request) -> Reply:
+    async def _serve_and_audit(self, request: Request, browser: Browser | None) -> Reply:
         """Serves the request. A successful write returns only after its audit line is written."""
         context = AuditContext()
         audit = self._parts.audit
         try:
-            reply = await self._dispatch(request, context)
+            reply = await self._dispatch(request, browser, context)
         except asyncio.CancelledError:  # the client has disconnected, but its write may have committed
             if context.should_log(None):
                 self._record(request, context, None)
@@ -245,9 +234,9 @@ class Api:
             event = replace(event, index=0, request_id="")
         self._parts.audit.record(event)
 
-    async def _dispatch(self, request: Request, context: AuditContext) -> Reply:
+    async def _dispatch(self, request: Request, browser: Browser | None, context: AuditContext) -> Reply:
         try:
-            self._validate_request(request)
+            token = await self._enter(request, browser)
             if request.method == "OPTIONS":
                 methods, _ = self._table.find(request.path)
                 return Reply(headers={"Allow": ",".join(("OPTIONS", *sorted(methods)))})
@@ -255,8 +244,8 @@ class Api:
             context.route = route
             if route.reports_check:
                 with self._parts.runner.defer_ttl_expiry(name):
-                    return await self._serve(request, route, name, context)
-            return await self._serve(request, route, name, context)
+                    return await self._serve(request, token, route, name, context)
+            return await self._serve(request, token, route, name, context)
         except Exception as error:
             context.record_error(error)
             if isinstance(error, TooSlow | BodyTooLarge):
@@ -264,11 +253,12 @@ class Api:
                 self._parts.limits.record_refusal(limit, rate_limit_key(request.remote or ""))
             return error_reply(error)
 
-    async def _forward(self, request: web.BaseRequest, to: Handler) -> web.StreamResponse:
+    async def _forward(
+        self, request: web.BaseRequest, browser: Browser | None, to: Fallback
+    ) -> web.StreamResponse:
         """Passes the request to `to`. Raises ConnectionResetError if the response breaks off midway."""
         try:
-            self._validate_request(request)
-            return await to(request)
+            return await to(request, await self._enter(request, browser))
         except ConnectionResetError:
             raise
         except Exception as error:
@@ -278,19 +268,24 @@ class Api:
                 self._record(request, context, reply.status)
             return await self._respond(request, reply)
 
-    def _validate_request(self, request: Request) -> None:
-        self._gate.check(request)
+    async def _enter(self, request: Request, browser: Browser | None) -> RequestToken:
+        """Checks where the request comes from, and returns its token."""
+        token = await token_of(self._parts, request, browser)
+        await self._gate.check(request, token.secret)
         if not request.path.isprintable():
             raise BadRequest("Invalid URL path: it contains unprintable characters")
+        return token
 
-    async def _serve(self, request: Request, route: Route, name: str, context: AuditContext) -> Reply:
+    async def _serve(
+        self, request: Request, token: RequestToken, route: Route, name: str, context: AuditContext
+    ) -> Reply:
         parts = self._parts
         source = rate_limit_key(request.remote or "")
         if parts.limits.has_rates:
             parts.limits.check_rate(Kind.WRITE if route.is_write else Kind.READ, source)
         arrived = parts.clock.monotonic()
         query = Query(request.rel_url.query)
-        secret = extract_token(query.text("token"), request.headers) or parts.tokens.get("default")
+        secret = token.secret
         authorize = partial(reads.authorize_route, parts, route, name, secret, context)
         caller = await parts.admit(secret, authorize)  # authorise before doing any work
         if peer := query.check_scope(parts.agent.node.datacenter, takes_peer=route.peer_scope is not None):
@@ -321,7 +316,7 @@ class Api:
         )
         is_from_here = origin.is_local_request(request.remote or "", request.headers)
         who = (caller, ReadFilter(caller), upload, keeps, source, is_from_here, is_current)
-        call = Call(query, name, request.headers, body, self._parts, *who)
+        call = Call(query, name, request.headers, body, self._parts, *who, token=token)
         reply = await self._run_handler(route, call, context, admit)
         if reply.stream or reply.file:  # a long response must not outlive its token
             return replace(reply, stream=_stream_while_authorized(reply, reauthorize))

@@ -132,6 +132,7 @@ OTHERS = (
     "/v1/connect/ca/csr",
     "/v1/coordinate/update",
     "/v1/event/fire/:name",
+    "/v1/impact/instances",
     "/v1/impact/leaf-ttl/:duration",
     "/v1/impact/peering/:name",
     "/v1/impact/policy/:id",

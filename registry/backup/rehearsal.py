@@ -11,24 +11,31 @@ from ..catalog.schema import new_draft
 from ..catalog.snapshot import decode_steps
 from ..catalog.state import State
 from ..catalog.tables.cluster_version import version_of
+from ..changes.access.finding import States
 from ..cluster.errors import ArchiveInvalid
+from ..effects.changed import share_equal_rows
+from ..effects.effect import COMPARED_TABLES, Defaults, Effect, find_effect
+from ..effects.rights import RightsComparison
 from ..errors import LogCorrupt
 from ..identity.authenticator import Authenticator
 from ..replica.limits import FREED_LEAVES, SNAPSHOT_SLICE_S
 from ..replica.slicing import run_in_slices
 from .revived import Secret, find_dropped_secrets, find_lost_secrets, find_revived_secrets
-from .widening import find_widenings
-from .wider_rights import RightsComparison
 
 
 class Effects(NamedTuple):
     """What a restore does to access. `locks_out` means that no lasting token can write ACLs after it."""
 
-    widenings: list[str]
+    access: Effect
     revived: list[Secret]
     still_revoked: list[Secret]
     lost: list[Secret]
     locks_out: bool
+
+
+def effect_of_restore(before: State, after: State, defaults: Defaults) -> Generator[None, None, Effect]:
+    shared = yield from share_equal_rows(States(before, after), COMPARED_TABLES)
+    return (yield from find_effect(States(before, shared), defaults))
 
 
 class Rehearsal(NamedTuple):
@@ -57,8 +64,10 @@ class Rehearsal(NamedTuple):
         await run_in_slices(rehearse_restore(draft, saved, terms), SNAPSHOT_SLICE_S)
         after = draft.state
         rights = RightsComparison(before, after, default_allow=self.acl.default_allow) if self.acl else None
-        comparison = find_widenings(before, after, rights, default_allow=self.default_allow, now_ms=now_ms)
-        widenings = await run_in_slices(comparison, SNAPSHOT_SLICE_S, lasting=False)
+        defaults = Defaults(self.default_allow, self.acl.default_allow if self.acl else None)
+        access = await run_in_slices(
+            effect_of_restore(before, after, defaults), SNAPSHOT_SLICE_S, lasting=False
+        )
         locks_out = await run_in_slices(
             self._locks_out(before, after, rights), SNAPSHOT_SLICE_S, lasting=False
         )
@@ -66,7 +75,7 @@ class Rehearsal(NamedTuple):
         lost = await asyncio.to_thread(find_lost_secrets, before, after, now_ms)
         revived = await asyncio.to_thread(find_revived_secrets, after, before, now_ms)
         leaves += saved.tree_leaves() + after.tree_leaves()
-        return Effects(widenings, revived, still_revoked, lost, locks_out)
+        return Effects(access, revived, still_revoked, lost, locks_out)
 
     def _locks_out(
         self, before: State, after: State, rights: RightsComparison | None

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from collections.abc import Collection
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -10,14 +11,16 @@ import structlog
 from ca.sealing import Keyring
 from weft.kernel.errors import WeftError
 from weft.pb.catalog.v1.command_pb2 import RestoreTerms
+from weft.protocol.overrides import override_id
 
 from ..catalog.restore import RESTORE_ID_BYTES, digest_of, restore_part
 from ..catalog.rules_digest import digest_of_rules
 from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import State
 from ..catalog.tables.services import watch_service
-from ..cluster.errors import RestoreLocksOut, RestoreRevives, RestoreWidens
+from ..cluster.errors import RestoreLocksOut
 from ..cluster.servers import registered_servers
+from ..errors import NotAccepted
 from ..identity.cluster_secrets import ClusterSecrets
 from ..replica.attempts import preparing
 from ..replica.limits import SNAPSHOT_SLICE_S
@@ -46,8 +49,9 @@ class RestoreRequest(NamedTuple):
 
     accessor_id: str
     replaces_cluster: bool  # another cluster's snapshot may overwrite a cluster that is in use
-    accepts_widening: bool
+    accepted: Collection[str]  # the ids of refusals
     revives_secrets: bool
+    may_end: bool  # instances and agents end without a refusal, as Consul's clients expect
 
 
 class Restorer:
@@ -74,9 +78,9 @@ class Restorer:
 
         Returns what that did to access (None for another cluster's snapshot), and the replaced state's copy.
 
-        Raises RestoreRefused, OperatorKeyMissing, OtherCluster, ArchiveInvalid, the errors of `Log.propose`,
-        Conflict if another restore has begun or the rules have changed, and InvalidCommand if the snapshot
-        does not fit.
+        Raises NotAccepted, RestoreLocksOut, OperatorKeyMissing, OtherCluster, ArchiveInvalid, the errors of
+        `Log.propose`, Conflict if another restore has begun or the rules have changed, and InvalidCommand if
+        the snapshot does not fit.
         """
         saved = await asyncio.to_thread(decode_secret_tables, records)
         keyring = keyring_after_restore(saved, self._keyring, shared)
@@ -104,17 +108,18 @@ class Restorer:
     async def _check_access(
         self, before: State, records: list[bytes], request: RestoreRequest
     ) -> tuple[Effects, RestoreTerms]:
-        """Returns what the restore will do, and the terms of its command. Raises RestoreRefused."""
+        """Returns what the restore will do, and its command's terms. Raises NotAccepted, RestoreLocksOut."""
         terms = RestoreTerms(revives_secrets=request.revives_secrets, accessor_id=request.accessor_id)
         effects = await self._rehearsal.run(before, records, terms, self._writer.now_ms())
-        if effects.revived and not request.revives_secrets:
-            raise RestoreRevives(effects.revived)
-        if effects.widenings and not request.accepts_widening:
-            raise RestoreWidens(effects.widenings, effects.still_revoked)
         if effects.locks_out:
             raise RestoreLocksOut
-        if not request.accepts_widening:
-            terms.rules_digest = await run_in_slices(digest_of_rules(before), SNAPSHOT_SLICE_S, lasting=False)
+        terms.rules_digest = await run_in_slices(digest_of_rules(before), SNAPSHOT_SLICE_S, lasting=False)
+        ends = () if request.may_end else effects.access.ends
+        findings = [str(finding) for finding in (*effects.access.gains, *ends)]
+        findings += (f"this revives the {secret}" for secret in effects.revived)
+        needed = override_id([*findings, terms.rules_digest, await asyncio.to_thread(digest_of, records)])
+        if findings and needed not in request.accepted:
+            raise NotAccepted(findings, needed)
         return effects, terms
 
     def _live_server_ids(self) -> set[str]:

@@ -26,6 +26,7 @@ from ..catalog.tables.events import EVENTS
 from ..catalog.tables.join_tokens import JOIN_TOKENS
 from ..catalog.tables.kv import LOCK_DELAYS
 from ..catalog.tables.leaves import LEAVES
+from ..catalog.tables.losses import CONFIRMED, RECEIPTS
 from ..catalog.tables.makers import MAKERS
 from ..catalog.tables.nodes import NODES
 from ..catalog.tables.restore_parts import RESTORE_PARTS
@@ -45,7 +46,7 @@ _TABLES = frozenset(("authority", "root", "acl_token", "cluster_secrets"))
 _ALSO_IN_UNUSED = (
     *(NODES, SERVICES, CHECKS, COORDINATES, TOKENS, ROOTS, LEAVES, REVOCATIONS),
     *(EVENTS, LOCK_DELAYS, ADDRESSES, FREED_ADDRESSES, RESTORE_PARTS),
-    *(POLICIES, JOIN_TOKENS, MAKERS),
+    *(POLICIES, JOIN_TOKENS, MAKERS, RECEIPTS, CONFIRMED),
 )
 """Tables that may have rows even in an unused cluster: the servers fill them by themselves, or they hold only
 traces of deleted rows."""

@@ -27,6 +27,7 @@ from .settling import apply_time_ms
 from .state import State, WatchKey
 from .steps import run_steps
 from .tables.cluster_version import CLUSTER_VERSION, COMMAND_VERSION, ClusterVersion
+from .tables.losses import record_receipt
 from .tables.makers import record_maker
 from .tables.spare_certificates import update_spares
 
@@ -85,6 +86,8 @@ def _run(draft: Draft, before: State, command: Command) -> Generator[None, None,
         value = number if command.HasField("apply_entries") else value
     if command.HasField("maker"):
         record_maker(draft, command)
+    if command.HasField("receipt"):
+        record_receipt(draft, command.receipt)
     update_spares(draft, before)
     return value
 

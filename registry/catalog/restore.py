@@ -22,6 +22,7 @@ from .state import State
 from .tables.cluster_version import CLUSTER_VERSION, version_of
 from .tables.last_backup import LAST_BACKUP
 from .tables.last_restore import record_restore
+from .tables.losses import OF_THIS_LOG
 from .tables.restore_parts import RESTORE_PARTS, RestorePart
 from .tree import Tree
 
@@ -132,6 +133,7 @@ def _rebase_state(draft: Draft, restored: State) -> State:
             "give one of this datacenter"
         )
     slots = restored.slots | {RESTORE_PARTS: Tree(), CLUSTER_VERSION: draft.state[CLUSTER_VERSION]}
+    slots |= dict.fromkeys(OF_THIS_LOG, Tree())
     # Keep the current record of the last backup, because a restore deletes no backup.
     if restored.cluster == here and draft.state[LAST_BACKUP].time_ms:
         slots[LAST_BACKUP] = draft.state[LAST_BACKUP]

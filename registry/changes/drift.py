@@ -14,18 +14,20 @@ from ..catalog.tables.changes import (
     CHANGES,
     REVISIONS,
     REVISIONS_BY_ENTRY,
+    Applied,
     Cause,
     Change,
     Revision,
     digest_of,
 )
 from ..catalog.tables.config_entries import CONFIG_ENTRIES
-from ..catalog.tables.intentions import INTENTIONS
-from ..config_entries.service_intentions import AUDIT, DefaultIntention, ServiceIntentions
+from ..config_entries.service_intentions import AUDIT, DefaultIntention
 from ..discovery_chain.chain import EntryKey
 from ..measurements.flows import Steps
-from .losses import grants_of
+from .access.compare import entry_gains, has_guards
+from .access.finding import States
 from .plan import Plan
+from .rewind import Version, rewind
 
 
 class Drift(NamedTuple):
@@ -40,7 +42,7 @@ class Drift(NamedTuple):
 
 class Overwrites(NamedTuple):
     drifts: list[Drift]
-    unrecorded: list[EntryKey]  # no apply is on record, so the difference may be the folder's own edit
+    unrecorded: list[EntryKey]  # the owner has not applied the stored version, so it may not know its guards
 
 
 def find_overwrites(plan: Plan, owner: str) -> Steps[Overwrites]:
@@ -48,25 +50,30 @@ def find_overwrites(plan: Plan, owner: str) -> Steps[Overwrites]:
     state = plan.before
     found = Overwrites([], [])
     for edit in plan.edits:
-        applied = state[APPLIED].get((owner, *edit.key))
-        if not applied and edit.owner_before:
-            applied = state[APPLIED].get((edit.owner_before, *edit.key))
+        own = state[APPLIED].get((owner, *edit.key))
+        applied = own or (state[APPLIED].get((edit.owner_before, *edit.key)) if edit.owner_before else None)
         revisions = list(state[REVISIONS_BY_ENTRY].prefix(edit.key))
         change = _last_effective_change(state, revisions)
         if applied:
             has_drifted = applied.digest != digest_of(edit.before)
         else:
-            has_drifted = _is_foreign(state, edit, owner, change) or _drops_deny(plan, edit.key)
-        # An apply that only records a version has no number, so it may be newer than any removal.
-        is_adopted = applied is not None and not applied.number
-        if has_drifted:
+            has_drifted = _is_foreign(state, edit, owner, change)
+        if applied and _is_fix_after_undo(applied, edit, change):
+            found.unrecorded.append(edit.key)
+        elif has_drifted:
             found.drifts.append(Drift(edit.key, change))
-        elif not is_adopted and (removal := (yield from _reverted_removal(state, edit, revisions))):
+        elif removal := (yield from _reverted_removal(plan, edit, applied, revisions)):
             found.drifts.append(Drift(edit.key, removal))
-        elif edit.before and not applied:
+        elif edit.before and not own:
             found.unrecorded.append(edit.key)
         yield
     return found
+
+
+def _is_fix_after_undo(applied: Applied, edit: Revision, change: Change | None) -> bool:
+    """Whether the folder's last apply was undone by hand, and the folder has changed since."""
+    is_undone = change is not None and change.undoes == applied.number != 0
+    return is_undone and applied.digest != digest_of(edit.after)
 
 
 def _is_foreign(state: State, edit: Revision, owner: str, change: Change | None) -> bool:
@@ -80,32 +87,36 @@ def _is_foreign(state: State, edit: Revision, owner: str, change: Change | None)
     return is_in_use and (is_by_hand or is_unowned) and not _is_audit_mode(state, edit.key)
 
 
-def _reverted_removal(state: State, edit: Revision, revisions: list[Revision]) -> Steps[Change | None]:
+def _reverted_removal(
+    plan: Plan, edit: Revision, applied: Applied | None, revisions: list[Revision]
+) -> Steps[Change | None]:
     """Returns the change that took away what `edit` grants, if no folder has applied the entry since."""
-    added = grants_of(edit.kind, edit.after) - grants_of(edit.kind, edit.before)
+    state = plan.before
+    if not has_guards(edit.kind) or (applied and not applied.number):
+        return None  # an apply that only records a version has no number, so it may be newer than any removal
     last_applied = max((row.number for row in state[APPLIED_BY_ENTRY].prefix(edit.key)), default=0)
-    for revision in reversed(revisions) if added else ():
+    added = None
+    for revision in reversed(revisions):
         if change := _last_effective_change(state, [revision]):
             is_prune = change.cause == Cause.APPLY and not revision.after  # it leaves no record of the apply
             if is_prune or change.number <= last_applied:
                 break
-            if added & grants_of(edit.kind, revision.before):
-                return change
+            if revision.before:
+                if added is None:
+                    added = yield from _grants(state, plan.after, edit.key)
+                if not added:
+                    break
+                earlier = yield from rewind(state, [Version(edit.key, revision.before, revision.source)])
+                if earlier and added & (yield from _grants(state, earlier, edit.key)):
+                    return change
         yield
     return None
 
 
-def _drops_deny(plan: Plan, key: EntryKey) -> bool:
-    """Whether an intention that denies goes. That counts even where the default would deny too."""
-    return key[0] == ServiceIntentions.KIND and bool(
-        _denied_sources(plan.before, key[1]) - _denied_sources(plan.after, key[1])
-    )
-
-
-def _denied_sources(state: State, destination: str) -> set[str]:
-    rows = state[INTENTIONS].prefix((destination,))
-    own = f"@{state.datacenter.lower()}"  # an apply translates a source of this peer into a local one
-    return {row.source.removesuffix(own) for row in rows if not (row.allow or row.permissions_json)}
+def _grants(before: State, after: State, key: EntryKey) -> Steps[set[str]]:
+    """An allow counts even while the default allows too."""
+    findings = yield from entry_gains(States(before, after), [key], default_allow=False)
+    return {finding.subject for finding in findings if finding.opposite}
 
 
 def _is_audit_mode(state: State, key: EntryKey) -> bool:

@@ -27,6 +27,7 @@ from ..catalog.tables.checks import CHECKS, CRITICAL, NODE_ALIVE_ID, PASSING
 from ..catalog.tables.last_restore import lineage_of
 from ..catalog.tables.members import MEMBERS, Member, has_left
 from ..catalog.tables.nodes import NODES, Node
+from ..catalog.upgrade_gate import is_upgraded
 from ..errors import NotReady
 from ..identity.server_proof import ServerProof
 from ..liveness.detector import FailureDetector
@@ -44,6 +45,7 @@ TICK_S = 0.5
 PROBE_INTERVAL_S = 2.0
 # The leader rechecks all agents once in this many ticks, because the catalog may have lost an agent's node.
 SWEEP_TICKS = 20
+FORGET_TICKS = 1000  # what agents that have left had cached is dropped this rarely
 MEMBERS_PER_STEP = 256  # agents checked between two yields; they block the event loop for about 1 ms
 
 
@@ -126,6 +128,8 @@ class AgentLiveness:
 
     async def _tick(self) -> None:
         status = self._log.status()
+        if self._ticks % FORGET_TICKS == 0:
+            self.leases.tokens.retain_members({name for (name,), _ in self._log.view()[MEMBERS].items()})
         if status.leader_id != self._reported_to:
             self._reported_to = status.leader_id
             self.leases.request_full_report()
@@ -203,7 +207,7 @@ class AgentLiveness:
                     hello = detector.get_hello(member.node)
                     if member.is_ephemeral or (hello and hello.is_ephemeral):
                         status = self._with_machine(status, member, hello, detector.machines, now)
-                    reports += self._status_changes(state, member, status, hello, timeouts)
+                    reports += self._status_changes(state, member, status, detector, timeouts)
             await asyncio.sleep(0)
         await self._propose_reports(reports)
         for report in reports:
@@ -253,18 +257,20 @@ class AgentLiveness:
         state: State,
         member: Member,
         standing: AgentStatus,
-        hello: Hello | None,
+        detector: FailureDetector,
         timeouts: AgentTimeouts,
     ) -> Iterator[AgentReport]:
         match evaluate_agent(standing, self._agent_timeouts if member.silent_ms else timeouts):
             case Verdict.ALIVE:
                 log.info("agent is alive", node=member.node)
+                hello = detector.get_hello(member.node)
                 absent = standing.listed is CatalogStatus.ABSENT
                 node = _node_from_hello(state, member.node, hello) if absent and hello else None
                 yield liveness.alive_report(member.node, node, is_ephemeral=standing.is_ephemeral)
             case Verdict.SILENT:
                 log.warning("agent missed its heartbeats; marking its node as failed", node=member.node)
-                yield liveness.silent_report(member)
+                has_stopped = member.node in detector.stopped and is_upgraded(state)  # 0.6.0 lacks the field
+                yield liveness.silent_report(member, has_stopped=has_stopped)
             case Verdict.DEAD:
                 log.info("ephemeral node is dead; its join token may admit the name again", node=member.node)
                 yield liveness.dead_report(member)

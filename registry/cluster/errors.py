@@ -4,10 +4,7 @@ RegistryError
 ├── ArchiveInvalid     expected: not a snapshot archive, or a damaged one
 ├── OperatorKeyMissing expected: the CA of a snapshot is sealed by a key that this server does not have
 ├── OtherCluster       expected: a snapshot would make this cluster another one, and nobody has said yes
-├── RestoreRefused     expected: a restore would harm access
-│   ├── RestoreWidens
-│   ├── RestoreRevives
-│   └── RestoreLocksOut
+├── RestoreLocksOut    expected: nobody could manage the restored cluster
 ├── BootstrapFailed    expected: the servers that were found do not make one cluster
 ├── SecondCluster      expected: this server has founded a cluster, and its old one still runs
 ├── Removed            expected: this server is no member of its cluster any more
@@ -19,7 +16,6 @@ from pathlib import Path
 
 from weft.kernel.codes import Code, Coded
 from weft.kernel.errors import ConfigError, EnvironmentProblem, UsageError
-from weft.kernel.escape import printable
 from weft.pb.raft.v1 import raft_pb2 as pb
 
 from ..errors import RegistryError
@@ -57,48 +53,16 @@ class OtherCluster(RegistryError, UsageError):
         )
 
 
-class RestoreRefused(RegistryError, UsageError):
-    """Expected. A restore would harm access, and nothing was restored. The remedy precedes the lists in the
-    message, because clients cut long ones."""
+class RestoreLocksOut(RegistryError, UsageError):
+    """Expected. Nothing was restored, because nobody could manage the cluster afterwards."""
 
     coded = Coded(Code.RESTORE_REFUSED)
 
-
-class RestoreWidens(RestoreRefused):
-    def __init__(self, widenings: Sequence[str], still_revoked: Sequence[object]) -> None:
-        revoked = f". Either way, these stay revoked: {_list_within(still_revoked, 1000)}"
-        super().__init__(
-            "nothing was restored: the snapshot would widen access. To proceed, restore with "
-            f"--accept-widening (in the API: ?accept-widening). In it, {_list_within(widenings, 2700)}"
-            + (revoked if still_revoked else "")
-        )
-
-
-class RestoreRevives(RestoreRefused):
-    def __init__(self, secrets: Sequence[object]) -> None:
-        super().__init__(
-            "nothing was restored: the restore would revive revoked secrets. To accept that, restore with "
-            "--revive-secrets (in the API: ?revive-secrets). These would work "
-            f"again: {_list_within(secrets, 3600)}"
-        )
-
-
-class RestoreLocksOut(RestoreRefused):
     def __init__(self) -> None:
         super().__init__(
             "nothing was restored: no lasting token could manage the cluster afterwards. Restore with a "
             "global-management token that never expires, because the token that restores stays"
         )
-
-
-def _list_within(items: Sequence[object], chars_max: int) -> str:
-    named: list[str] = []
-    for text in map(str, items):
-        chars_max -= len(text) + len("; ")
-        if named and chars_max < 0:
-            return f"{'; '.join(named)}; and {len(items) - len(named):,} more"
-        named.append(printable(text))
-    return "; ".join(named)
 
 
 class BootstrapFailed(RegistryError, ConfigError):

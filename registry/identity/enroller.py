@@ -7,6 +7,7 @@ record if the token was used, the membership ended, or the roots changed meanwhi
 import hmac
 import uuid
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from hashlib import sha256
 
@@ -22,7 +23,7 @@ from ..catalog.cross_table.liveness import is_awaited
 from ..catalog.servers import is_server_node
 from ..catalog.state import State
 from ..catalog.tables.acl_roles import Grants, NodeIdentity
-from ..catalog.tables.acl_tokens import Token, get_token
+from ..catalog.tables.acl_tokens import TOKENS, Token, get_token
 from ..catalog.tables.join_tokens import JOIN_TOKENS, JoinToken, create_join_token
 from ..catalog.tables.last_restore import LAST_RESTORE
 from ..catalog.tables.leaves import serial_bytes
@@ -156,6 +157,10 @@ class Enroller:
         returning = Returning(member_index=member_index, is_certified=old.is_certified)
         # A restore has lost the record of a valid certificate, or the machine was off for some days.
         if is_proven and (is_current or is_expected):
+            if member and member.accessor_id and (member.accessor_id,) not in state[TOKENS]:
+                with suppress(CredentialRefused):  # only a valid join token replaces a deleted ACL token
+                    code = self._verify_token(state, join.token_id, join.secret)
+                    return await self._redeem(state, join.token_id, code, node, join.csr_der, returning)
             return await self._redeem(state, "", b"", node, join.csr_der, returning)
         if not join.token_id:
             raise CredentialRefused("the agent has no join token")

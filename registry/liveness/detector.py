@@ -42,6 +42,7 @@ class FailureDetector:
         self._sources: dict[str, _Source] = {}
         self._silent_since: dict[str, float] = {}  # node -> when its silence began
         self._fresh: set[str] = set()
+        self.stopped: set[str] = set()  # the nodes whose last lease has ended in order
         self._doubt_ends = began
         self.machines = Machines(began)
 
@@ -66,12 +67,17 @@ class FailureDetector:
                 self._silent_since[lease.node] = since + RESTART_S
             if source.nodes.pop(lease.node, None) is not None:
                 self._mark_silent((lease.node,), since)
+            if lease.in_order and self.get_hello(lease.node) is None:
+                self.stopped.add(lease.node)
+            else:
+                self.stopped.discard(lease.node)
         return True
 
     def _record_leases(self, source: _Source, report: ReportAgentsRequest) -> None:
         for lease in report.heard:
             source.nodes[lease.node] = lease.told
             self._fresh.add(lease.node)
+            self.stopped.discard(lease.node)
             self._silent_since.pop(lease.node, None)
 
     def _mark_silent(self, nodes: Iterable[str], since: float) -> None:
@@ -138,6 +144,7 @@ class FailureDetector:
 
     def retain_members(self, members: set[str]) -> None:
         self._silent_since = {node: since for node, since in self._silent_since.items() if node in members}
+        self.stopped &= members
 
     def pop_reported_nodes(self) -> set[str]:
         nodes, self._fresh = self._fresh, set()

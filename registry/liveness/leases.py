@@ -4,12 +4,13 @@ An agent has one lease, so a new lease ends the old lease. A report lists only t
 report. It implicitly confirms all other leases.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from weft.pb.agent.v1.agent_pb2 import Ending, Hello
 from weft.pb.server.v1.server_pb2 import EndedAgent, HeardAgent, ReportAgentsRequest
 
+from .cached_tokens import CachedTokens
 from .limits import (
     ENTRY_BYTES,
     KEEPALIVE_S_MAX,
@@ -29,6 +30,16 @@ class Lease:
     renewed_at: float
     keepalive_s: float = KEEPALIVE_S_MIN  # the interval that the agent was given last
     troubles: tuple[tuple[str, str, str], ...] = ()  # each `Trouble` of the agent's last heartbeat
+    cached: frozenset[str] | None = None  # the tokens that the agent has last listed
+    outdated: set[str] = field(default_factory=set)  # the tokens that the next reply must name
+    asked: int = 0  # the calls of `outdate`
+    answered: int = 0  # those of them that a heartbeat has answered
+
+    def outdate(self, tokens: Iterable[str]) -> int:
+        """Returns the value of `answered` at which the agent has renewed or forgotten the tokens."""
+        self.outdated.update(tokens)
+        self.asked += 1
+        return self.asked
 
     @property
     def timeout_s(self) -> float:
@@ -41,6 +52,7 @@ class LeaseTable:
 
     server_id: str
     run_id: bytes
+    tokens: CachedTokens = field(default_factory=lambda: CachedTokens(0.0))
     _leases: dict[str, Lease] = field(default_factory=dict)
     _unreported: dict[str, Lease] = field(default_factory=dict)  # leases that are not reported yet
     _ended: dict[str, tuple[float, Ending | None]] = field(

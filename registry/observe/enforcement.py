@@ -3,33 +3,38 @@
 import asyncio
 import time
 from collections.abc import Collection, Iterator
+from functools import cache
+from itertools import chain
 from shlex import quote
 from typing import NamedTuple
 
 from weft.kernel.pacing import collect_in_slices
-from weft.protocol.access_kinds import guarded_service
+from weft.protocol.machines import GATEWAY_KINDS
 
+from ..catalog.acl_rules import WATCH_ACL
 from ..catalog.state import State
 from ..catalog.tables.checks import LOST_NODES, NODE_ALIVE_ID
-from ..catalog.tables.config_entries import watch_config_entry
 from ..catalog.tables.credentials import CREDENTIALS
 from ..catalog.tables.intentions import WILDCARD
 from ..catalog.tables.last_restore import LAST_RESTORE
 from ..catalog.tables.leaves import LEAVES, service_leaf_key
-from ..catalog.tables.members import MEMBERS
-from ..catalog.tables.nodes import NODES
+from ..catalog.tables.losses import Loss
 from ..catalog.tables.peer_links import PEER_LINKS, PeerLink
 from ..catalog.tables.revocations import REVOCATIONS, WATCH_REVOCATIONS
-from ..catalog.tables.services import MESH_GATEWAY, SERVICES, SERVICES_BY_CONNECT, Service, sidecars_of
-from ..discovery_chain.chain import EntryKey
-from ..liveness.leases import LeaseTable
+from ..catalog.tables.services import (
+    MESH_GATEWAY,
+    SERVICES,
+    SERVICES_BY_CONNECT,
+    SERVICES_BY_NAME,
+    Service,
+    sidecars_of,
+)
+from ..intentions.match import action_for
 from ..mesh.endpoints import application_of
 from ..mesh.gateways.egress_links import find_egress_link, replicas_of
 from ..mesh.narrowing import rules_index
 from ..peering.links import PeerLinks
 from ..peering.outbox import TRUST
-from ..replica.port import Log
-from .agent_contact import find_unheard_agents
 from .proxies import Proxies, ProxyStatus
 
 WAIT_S = 2.0
@@ -41,15 +46,6 @@ LOOKUP_S = 1.0  # the same before a deregistration, which it must not hold up
 PROXY = "proxy"
 AGENT = "agent"
 PEER = "peer"
-
-
-class Scope(NamedTuple):
-    """What has changed: the access to `services` (`*` is all), or the revoked certificates.
-    `entries` are config entries whose last write has taken access away."""
-
-    services: Collection[str] = ()
-    revocations: bool = False
-    entries: Collection[EntryKey] = ()
 
 
 class Place(NamedTuple):
@@ -74,12 +70,20 @@ class _Enforcer(NamedTuple):
     needed_index: int
 
 
-async def await_enforcement(state: State, scope: Scope, proxies: Proxies, links: PeerLinks) -> Report:
-    """Returns as soon as no unconfirmed place may still answer, or after WAIT_S and a last question."""
+async def await_enforcement(
+    state: State, loss: Loss, proxies: Proxies, links: PeerLinks, default_allow: bool
+) -> Report:
+    """Returns once no unconfirmed proxy or peer may still answer, or after WAIT_S and a last question."""
     ends = time.monotonic() + WAIT_S
-    revoked_at = state.index_of(WATCH_REVOCATIONS) if scope.revocations and len(state[REVOCATIONS]) else 0
+    as_of = loss.at_index or state.index
+    revoked_at = (
+        min(as_of, state.index_of(WATCH_REVOCATIONS)) if loss.revoked and len(state[REVOCATIONS]) else 0
+    )
+    shared_at = min(as_of, state.index_of(WATCH_ACL))
+    sharing = [link for link in state[PEER_LINKS].values() if link.name in loss.peers]
     enforcers: dict[str, _Enforcer] = {}
-    for enforcer in filter(None, await collect_in_slices(_enforcers(state, scope, revoked_at))):
+    found = chain(_enforcers(state, loss), _verifiers(state, loss.revoked, revoked_at, default_allow))
+    for enforcer in filter(None, await collect_in_slices(found)):
         key = enforcer.row.instance_key
         enforcers[key] = max(enforcer, enforcers.get(key, enforcer), key=lambda rival: rival.needed_index)
     peers = [link for link in state[PEER_LINKS].values() if revoked_at and link.may_connect]
@@ -89,10 +93,15 @@ async def await_enforcement(state: State, scope: Scope, proxies: Proxies, links:
         needed = {key: enforcer.needed_index for key, enforcer in enforcers.items()}
         statuses, silent = await proxies.find_confirmations(needed, ASK_S)
         waiting = [place for link in peers if (place := _judge_peer(links, link, revoked_at))]
+        waiting += (place for link in sharing if (place := _judge_sharing_peer(links, link, shared_at)))
         for key, enforcer in list(enforcers.items()):
             if (status := statuses.get(key)) and status.confirmed_index >= enforcer.needed_index:
                 del enforcers[key]
-                if revoked_at and status.data_plane and status.data_plane.name.startswith("grpc"):
+                if (
+                    revoked_at == enforcer.needed_index
+                    and status.data_plane
+                    and status.data_plane.name.startswith("grpc")
+                ):
                     why = "proxyless gRPC accepts a revoked certificate; deny its service by an intention"
                     settled.append(_proxy_place(state, enforcer.row, why))
             else:
@@ -104,22 +113,44 @@ async def await_enforcement(state: State, scope: Scope, proxies: Proxies, links:
         pause_s = min(2 * pause_s, PAUSE_MAX_S)
 
 
-def _enforcers(state: State, scope: Scope, revoked_at: int) -> Iterator[_Enforcer | None]:
-    """Yields None for each other row that it looks at, so that the caller can pause."""
-    services = {*scope.services, *(guarded_service(*key) for key in scope.entries)}
-    changed_at = [
-        state.index_of(watch_config_entry(*key)) for key in scope.entries if guarded_service(*key) == WILDCARD
-    ]
-    if everywhere_at := state.index if WILDCARD in scope.services else max((revoked_at, *changed_at)):
+def _enforcers(state: State, loss: Loss) -> Iterator[_Enforcer | None]:
+    """Yields the proxies of the loss's services, and None for other rows, so that the caller can pause."""
+    if WILDCARD in loss.services:
         for row in state[SERVICES].values():
-            must_know = row.kind != MESH_GATEWAY or WILDCARD in services  # a mesh gateway sees no certificate
-            yield _Enforcer(row, everywhere_at) if must_know and _may_run(state, row) else None
-    for service in sorted(services - {WILDCARD}):
+            yield _Enforcer(row, loss.at_index or state.index) if _may_run(state, row) else None
+        return
+    for service in sorted(loss.services):
         rows = list(state[SERVICES_BY_CONNECT].prefix((service,)))
         if link := find_egress_link(state, service):
             rows += (entry.service for entry in replicas_of(state, link))
-        index = rules_index(state, service)
-        yield from (_Enforcer(row, index) if _may_run(state, row) else None for row in rows)
+        needed = [_Enforcer(row, loss.at_index or rules_index(state, service)) for row in rows]
+        gateways = (row for row in state[SERVICES_BY_NAME].prefix((service,)) if row.kind in GATEWAY_KINDS)
+        needed += (_Enforcer(row, loss.at_index or state.index) for row in gateways)
+        yield from (enforcer if _may_run(state, enforcer.row) else None for enforcer in needed)
+
+
+def _verifiers(
+    state: State, revoked: frozenset[str], revoked_at: int, default_allow: bool
+) -> Iterator[_Enforcer | None]:
+    """Yields the proxies that must learn of revoked certificates of these services, or else None.
+
+    One that may neither call them nor be called by them only needs the intentions that say so.
+    """
+
+    @cache
+    def needed_index(service: str) -> int:
+        pairs = (pair for other in revoked for pair in ((other, service), (service, other)))
+        if (
+            not service
+            or WILDCARD in revoked
+            or any(action_for(state, *pair, default_allow)[0] != "deny" for pair in pairs)
+        ):
+            return revoked_at
+        return min(revoked_at, rules_index(state, service))
+
+    for row in state[SERVICES].values() if revoked_at else ():
+        must_know = row.kind != MESH_GATEWAY and _may_run(state, row)  # a mesh gateway sees no certificate
+        yield _Enforcer(row, needed_index(row.connects_to)) if must_know else None
 
 
 def _may_run(state: State, row: Service) -> bool:
@@ -139,6 +170,8 @@ def _judge_proxy(state: State, row: Service, status: ProxyStatus | None, silent:
         return _proxy_place(state, row, status.refused)
     if status and not status.has_left and not status.is_stale and not status.reason:
         reason = "it has not answered yet, or its disk hangs"
+        if status.other_processes:
+            reason = "it has not answered yet, or an older process that lingers beside it has not"
         if status.has_unsaved_rules:
             reason = "it cannot save its rules, so a restart would undo the change; repair its disk"
         return _proxy_place(state, row, reason)._replace(may_answer=True)
@@ -147,14 +180,16 @@ def _judge_proxy(state: State, row: Service, status: ProxyStatus | None, silent:
         place = _proxy_place(state, row, reason)._replace(may_answer=status.waiting and not status.is_stale)
         return place if status.reason else place._replace(remedy=_deregistration(state, row))
     if (row.node, NODE_ALIVE_ID) in state[LOST_NODES]:
-        return _proxy_place(state, row, "its node is cut off or down")._replace(remedy=_removal(row.node))
+        return _proxy_place(state, row, "its node is cut off or down")._replace(
+            remedy=agent_removal(row.node)
+        )
     reason = "it is not connected to a server"
     if silent:
         reason = "it is not connected, or its server does not answer"
     return _proxy_place(state, row, reason)._replace(remedy=_deregistration(state, row))
 
 
-def _removal(node: str) -> str:
+def agent_removal(node: str) -> str:
     return f"weft operator remove-agent {quote(node)}"
 
 
@@ -179,19 +214,18 @@ def _judge_peer(links: PeerLinks, link: PeerLink, revoked_at: int) -> Place | No
     return None
 
 
-async def await_agents(replica: Log, leases: LeaseTable, proxies: Proxies) -> list[Place]:
-    """Returns the agents that may not know that a token has lost rights. It waits for their heartbeats."""
-    live = [member.node for member in replica.view()[MEMBERS].values() if not member.silent_ms]
-    unheard = await find_unheard_agents(live, leases, proxies)
-    state = replica.view()
-    reason = "it is cut off or down, and may go by the rights that it has cached"
-    return [
-        Place(AGENT, member.node, reason, remedy=_removal(member.node))
-        for member in state[MEMBERS].values()
-        if (member.silent_ms or member.node in unheard)
-        and not member.is_dead
-        and (member.node,) in state[NODES]
-    ]
+def _judge_sharing_peer(links: PeerLinks, link: PeerLink, shared_at: int) -> Place | None:
+    session = links.peer_state(link).open_session
+    advice = "to end that access now, run there: weft acl token block"
+    if session is None or session.outbox is None:
+        return Place(
+            PEER, link.name, f"it is not connected, and keeps its copy until its --max-stale; {advice}"
+        )
+    if session.outbox.roles and session.outbox.roles.confirmed_index < shared_at:
+        return Place(
+            PEER, link.name, f"it has not taken the change of shared roles; {advice}", may_answer=True
+        )
+    return None
 
 
 async def may_be_running(state: State, row: Service, proxies: Proxies) -> bool:

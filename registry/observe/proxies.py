@@ -4,6 +4,7 @@ A server knows only its own subscribers. It asks the other servers for a complet
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -63,6 +64,8 @@ class ProxyStatus:
     confirmed_index: int = 0  # the same, but its xDS clients have accepted it too, and it is on its disk
     has_left: bool = False  # the stream has ended; lists have such a proxy only if it is too old
     has_unsaved_rules: bool = False  # a restart could bring back older rules
+    process_id: bytes = b""
+    other_processes: int = 0  # of its instance, as after a hot restart
 
     @property
     def is_too_old(self) -> bool:
@@ -167,7 +170,7 @@ class Proxies:
             self._too_old[status.row_key] = status
             if not was_too_old:
                 log.warning("proxy refused", instance=status.instance_key, error=status.refused)
-        if status.confirmed_index:
+        if status.confirmed_index and not status.other_processes:
             self._left[status.row_key] = status.confirmed_index
         if len(self._left) > self._left_max:
             state = self._log.view()
@@ -233,19 +236,21 @@ class Proxies:
         return tuple(sorted(_without_repeated_refusals(proxies), key=_list_order)), tuple(silent)
 
     async def local_confirmations(self, keys: Collection[str]) -> list[ProxyStatus]:
-        """Returns what this server knows of the proxies whose own rows have these keys. Of two streams of
-        one proxy, as in a hot restart, the one that has confirmed less counts."""
+        """Returns what this server knows of each process of the proxies whose own rows have these keys. Of
+        two streams of one process, the one that has confirmed less counts."""
         wanted = set(keys)
         connected = [status for status in self._local.values() if status.row_key in wanted]
         checked = await self._check_local(connected) if connected else ()
-        found = {
-            key: ProxyStatus(key, "", "", 0, confirmed_index=self._left[key], has_left=True)
-            for key in wanted & self._left.keys()
-        }
         refused = [status for status in self.too_old if status.row_key in wanted]
-        for status in (*refused, *sorted(checked, key=lambda status: -status.confirmed_index)):
-            found[status.row_key] = replace(status, instance_key=status.row_key)
-        return list(found.values())
+        found = {
+            (status.row_key, status.process_id): replace(status, instance_key=status.row_key)
+            for status in (*refused, *sorted(checked, key=lambda status: -status.confirmed_index))
+        }
+        left = (wanted & self._left.keys()).difference(key for key, _ in found)
+        return [
+            *found.values(),
+            *(ProxyStatus(key, "", "", 0, confirmed_index=self._left[key], has_left=True) for key in left),
+        ]
 
     async def find_confirmations(
         self, needed: Mapping[str, int], timeout_s: float
@@ -255,6 +260,7 @@ class Proxies:
         Returns the best status of each proxy that a server knows, and the servers that did not tell in time.
         """
         best: dict[str, ProxyStatus] = {}
+        known = defaultdict[str, list[ProxyStatus]](list)
         missing = set(needed)
         rows = self.other_servers()
         silent = {self._own_name, *(row.node.name for row in rows)}
@@ -263,11 +269,12 @@ class Proxies:
         def take(statuses: Iterable[ProxyStatus]) -> None:
             for status in statuses:
                 if (key := status.instance_key) in needed:
-                    other = best.get(key, status)
-                    index = max(status.confirmed_index, other.confirmed_index)
-                    best[key] = replace(max(status, other, key=_rank), confirmed_index=index)
-                    if index >= needed[key]:
+                    known[key].append(status)
+                    best[key] = _of_all_processes(known[key])
+                    if best[key].confirmed_index >= needed[key]:
                         missing.discard(key)
+                    else:
+                        missing.add(key)
 
         async def ask_here() -> None:
             take(await self.local_confirmations(needed))
@@ -324,6 +331,18 @@ def _list_order(entry: ConnectedProxy) -> tuple[str, str]:
     return entry.proxy.instance_key, entry.server
 
 
+def _of_all_processes(statuses: Sequence[ProxyStatus]) -> ProxyStatus:
+    """Returns the best status of one proxy, with the index that all its processes have confirmed."""
+    others = max(status.other_processes for status in statuses)
+    by_process = dict[bytes, int]()
+    for status in statuses:
+        if not (others and status.has_left):
+            by_process[status.process_id] = max(status.confirmed_index, by_process.get(status.process_id, 0))
+    indexes = sorted(by_process.values(), reverse=True)
+    index = indexes[others] if others < len(indexes) else 0
+    return replace(max(statuses, key=_rank), confirmed_index=index, other_processes=others)
+
+
 def _rank(status: ProxyStatus) -> tuple[bool, bool, bool, int]:
     return not status.has_left, status.is_too_old, not status.is_stale, status.confirmed_index
 
@@ -346,6 +365,8 @@ def proxies_response(statuses: Sequence[ProxyStatus]) -> ProxiesResponse:
                 confirmed_index=status.confirmed_index,
                 has_left=status.has_left,
                 has_unsaved_rules=status.has_unsaved_rules,
+                process_id=status.process_id,
+                other_processes=status.other_processes,
             )
             for status in statuses
         ],
@@ -368,4 +389,6 @@ def _from_message(message: ProxyMessage) -> ProxyStatus:
         confirmed_index=message.confirmed_index,
         has_left=message.has_left,
         has_unsaved_rules=message.has_unsaved_rules,
+        process_id=message.process_id,
+        other_processes=message.other_processes,
     )

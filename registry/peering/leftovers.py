@@ -15,7 +15,7 @@ def find_leftovers(state: State, peer: str) -> Iterator[str]:
 
     A deny gives the new peer nothing, so it does not count.
     """
-    if not (deleted_at := _deletion_index(state, peer)):
+    if not (deleted_at := deletion_index(state, peer)):
         return
     for row in state[INTENTIONS].values():
         if row.source_peer == peer and row.action != "deny" and row.indexes.create < deleted_at:
@@ -26,7 +26,7 @@ def find_leftovers(state: State, peer: str) -> Iterator[str]:
             yield f"{stored.kind}/{stored.name}"
 
 
-def _deletion_index(state: State, peer: str) -> int:
+def deletion_index(state: State, peer: str) -> int:
     """Returns when either side last deleted the peering of this name, or 0 if there is nothing to inherit."""
     if link := state[PEER_LINKS].get((peer,)):
         emptied = state[PEERINGS].get((peer,))  # the peer's deletion leaves a new row

@@ -64,6 +64,7 @@ from ..agent_sync.tokens import TokenStore
 from ..api.http import origin
 from ..api.http.errors import Forbidden
 from ..api.http.handling import Dependencies
+from ..api.http.request_token import RequestToken
 from ..api.server import Api
 from ..audit.errors import AuditFileUnusable
 from ..audit.log import Audit, NullAudit, open_audit
@@ -215,7 +216,7 @@ class AgentProcess:
         guard = ClusterGuard(self._trust_domain, self._adopt_trust_domain, now, self._lineage)
         self.servers = servers = ServerClient(server_list, self._server_trust(), now, guard)
         self._closers.append(servers.close)
-        self._callers = RemoteCallers(servers, node.datacenter, self._clock, settings.down_policy)
+        self._callers = RemoteCallers(servers, node.datacenter, self._clock, settings.down_policy, node.name)
         self._closers.append(self._callers.close)
         pace = SyncIntervals(settings.sync_interval_s, self._random)
         access = self._access = AgentAccess(node.name, home.path, self._callers, tokens, agent.services)
@@ -257,6 +258,7 @@ class AgentProcess:
         if not settings.advertise:
             self.tasks.spawn_loop(self._watch_address, "the node's address")
         if self.member:
+            self.member.keepalive.token_cache = self._callers
             self.member.start()
 
     def _open_audit(self) -> Audit:
@@ -415,6 +417,7 @@ class AgentProcess:
             meta=node.meta,
             version=__version__,
             is_ephemeral=self.settings.is_ephemeral,
+            needs_token=not self._tokens.get("agent"),
         )
 
     def _server_trust(self) -> Trust:
@@ -480,11 +483,11 @@ class AgentProcess:
     async def _listen(self, parts: Dependencies, tokens: TokenStore) -> None:
         reads = CachedReads(self.servers, self._callers, Cache(), self._clock.monotonic)
         own = OwnNode(self._sync, self.servers, has_lease=self.member is not None)
-        forwarder = Forwarder(self.servers, reads, lambda: tokens.get("default"), own)
+        forwarder = Forwarder(self.servers, reads, own)
 
-        async def elsewhere(request: web.BaseRequest) -> web.StreamResponse:
+        async def elsewhere(request: web.BaseRequest, token: RequestToken) -> web.StreamResponse:
             if (request.method, request.path) != ("GET", agent_report.PATH):
-                return await forwarder.handle(request)
+                return await forwarder.handle(request, token)
             if not origin.is_local_request(request.remote or "", request.headers):
                 raise Forbidden(f"{agent_report.PATH} is available only from this machine")
             return web.json_response(self.membership_report())
@@ -494,7 +497,7 @@ class AgentProcess:
         routes = local_routes(self.servers, own, reserve, self._callers.is_cut_off)
         api = Api(parts, routes, elsewhere, self.settings.ui)
         self._closers += (api.close, self.listeners.close)
-        self.http = await self.listeners.start(api, parts, LOOPBACK, self.settings.http_port)
+        self.http = await self.listeners.start(api, LOOPBACK, self.settings.http_port)
         if https := self.settings.https:
             host = self.settings.client_address
             self.https = join_host_port(host, await api.start(host, https.port, https.context()))

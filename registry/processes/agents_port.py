@@ -1,6 +1,7 @@
 """Wires a server's gRPC port for agents, which serves joins and leases."""
 
 import os
+import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
@@ -18,6 +19,7 @@ from ..identity.enroller import Enroller
 from ..identity.issuer import Issuer
 from ..identity.lease_holders import LeaseHolders
 from ..identity.server_tls import ServerTls, listener_credentials
+from ..liveness.cached_tokens import CachedTokens
 from ..liveness.leases import LeaseTable
 from ..liveness.limits import AgentTimeouts
 from ..replica.writer import Writer
@@ -71,7 +73,7 @@ class AgentsPort:
             os.urandom,
         )
         self.cluster_info = ClusterInfo(log.view, lambda: tls.root_pem, needs.own)
-        self.leases = LeaseTable(log.server_id, os.urandom(RUN_ID_BYTES))
+        self.leases = LeaseTable(log.server_id, os.urandom(RUN_ID_BYTES), CachedTokens(time.monotonic()))
         self.liveness = AgentLiveness(
             log,
             needs.writer,

@@ -14,7 +14,6 @@ from weft.kernel.addresses import join_host_port
 from weft.kernel.errors import ConfigError, PortTaken
 
 from ..api.connection import Connections
-from ..api.http.handling import Dependencies
 from ..api.listener_rewrites import ListenerRewrites
 from ..api.server import BACKLOG, SHUTDOWN_S, Api
 from ..host import LOOPBACK
@@ -35,10 +34,10 @@ class Listeners:
         self._connections: list[Connections] = []
         self._file: tuple[Path, os.stat_result] | None = None
 
-    async def start(self, api: Api, parts: Dependencies, loopback: str, port: int) -> str:
+    async def start(self, api: Api, loopback: str, port: int) -> str:
         """Starts all listeners, and returns the loopback `host:port`. Raises PortTaken, ConfigError."""
         http = ""
-        entrances = ListenerRewrites(parts, self._settings.plain_hosts, self._ui)
+        entrances = ListenerRewrites(self._settings.plain_hosts, self._ui)
         for address in self._settings.plain:
             # Linux cannot bind one port both on loopback and on 0.0.0.0, so one listener serves both.
             is_shared = address in ((LOOPBACK, port), (EVERY_ADDRESS, port)) and port != 0

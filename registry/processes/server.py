@@ -213,7 +213,7 @@ class Registry:
     async def _listen(self, parts: Dependencies, server: GrpcServer) -> None:
         api = Api(parts, ROUTES, ui=self.settings.ui)
         self._closers += (api.close, self.listeners.close)
-        self.http = await self.listeners.start(api, parts, self.settings.loopback, self.settings.http_port)
+        self.http = await self.listeners.start(api, self.settings.loopback, self.settings.http_port)
         if cluster := self.settings.cluster:
             tls = cluster.files.https_context()
             port = await api.start(cluster.client_address, cluster.https_port, tls)

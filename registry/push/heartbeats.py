@@ -96,6 +96,7 @@ class Heartbeats:
         status = stream.status
         status.is_silent = False
         status.has_unsaved_rules = answer.has_unsaved_rules
+        status.other_processes = answer.other_processes
         if status.data_plane is None:  # else the problems are those of the agent that subscribes for it
             status.set_troubles(read_troubles(answer.troubles))
         if self.members.get(stream):  # a proxy also sends one unasked

@@ -1,6 +1,7 @@
 """weft.agent.v1.Agents: certificate renewal and leases."""
 
 import asyncio
+import time
 from functools import lru_cache
 from typing import Any
 
@@ -15,8 +16,9 @@ from weft.pb.agent.v1 import agent_pb2_grpc
 from weft.protocol.releases import is_too_old, too_old
 
 from ..catalog import limits, rules
+from ..catalog.tables.acl_tokens import TOKENS
 from ..catalog.tables.checks import CHECKS, NODE_ALIVE_ID, PASSING
-from ..catalog.tables.members import LEASE_HOLDER_CHARS_MAX
+from ..catalog.tables.members import LEASE_HOLDER_CHARS_MAX, MEMBERS
 from ..catalog.tables.nodes import Node, validate_node
 from ..cluster.cluster_info import ClusterInfo, certificate_to_pb
 from ..identity.admission import Admission
@@ -24,6 +26,7 @@ from ..identity.agent_auth import CERTIFICATE_INVALID, AgentAuthenticator
 from ..identity.enroller import Enroller
 from ..identity.errors import Unauthenticated
 from ..identity.lease_holders import Candidate, LeaseHolders
+from ..liveness.cached_tokens import ANY, CACHED_MAX
 from ..liveness.leases import Lease as Held
 from ..liveness.leases import LeaseTable
 from ..liveness.limits import KEEPALIVE_S_MAX, KEEPALIVE_S_MIN
@@ -37,6 +40,7 @@ log = structlog.get_logger(__name__)
 
 Context = grpc.aio.ServicerContext[Any, Any]
 HELLO_TIMEOUT_S = 10.0  # how long an agent may take to send Hello after it opens the stream
+NAME_BYTES = 128  # of a cached token's name, on average
 REFUSED_NODES_MAX = 16_384  # refused agents that a server remembers, to log each once; above any fleet's size
 
 
@@ -83,7 +87,9 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             peer = await self._authenticate(context)
             hello = await _read_hello(peer, context)
             self._check_version(peer.identity.node, hello.version)
-            if await self._acquire_lease(peer, hello, context):
+            if await self._has_token(peer, hello, context) and await self._acquire_lease(
+                peer, hello, context
+            ):
                 await self._hold_lease(peer, hello, context)
         except Exception as error:
             await abort(context, error)
@@ -101,6 +107,19 @@ class Agents(agent_pb2_grpc.AgentsServicer):
     def _check_certificate(self, peer: AgentPeer) -> None:
         if not self._proof.is_valid(peer):
             raise Unauthenticated(CERTIFICATE_INVALID)
+
+    async def _has_token(self, peer: AgentPeer, hello: pb.Hello, context: Context) -> bool:
+        """Tells the agent if the token with which it writes its node was deleted, and then returns False."""
+
+        def is_deleted() -> bool:
+            state = self._log.view()
+            member = state[MEMBERS].get((peer.identity.node,))
+            return bool(member and member.accessor_id and (member.accessor_id,) not in state[TOKENS])
+
+        if not (hello.needs_token and is_deleted()):
+            return True
+        await context.write(pb.LeaseReply(lacks_token=True, lineage=self._cluster_info.lineage()))
+        return False
 
     def _check_version(self, node: str, version: str) -> None:
         """Raises AgentTooOld. Only a Hello has the version, so such an agent can still join and renew its
@@ -150,11 +169,17 @@ class Agents(agent_pb2_grpc.AgentsServicer):
                 reply.keepalive_ms = round(lease.keepalive_s * 1000)
                 reply.is_leaderless = not self._log.leader_contact()[0]
                 reply.now_unix_ms = int(self._clock.wall() * 1000)
+                question = lease.asked
+                reply.outdated_tokens[:] = lease.outdated
+                lease.outdated = set()
                 await context.write(reply)
                 if not await self._await_keepalive(lease, context):
                     return
+                lease.answered = question
                 self._admission.refuse_if_behind()
                 self._check_certificate(peer)
+                if not await self._has_token(peer, hello, context):
+                    return
                 if not await self._holders.on_heartbeat(lease.node, hello, defend=was_challenged):
                     raise Superseded(f"another machine holds the node {lease.node}")
         finally:
@@ -195,13 +220,23 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         kind = request.WhichOneof("kind")
         if kind == "ending":
             self._lease_table.end(lease, request.ending)
+            self._lease_table.tokens.on_stop(lease.node, time.monotonic())
             return False
         if kind != "keepalive":
             raise ProtocolViolation("after Hello, an agent may send only KeepAlive or Ending")
         lease.troubles = read_troubles(request.keepalive.troubles)
         if not self._lease_table.renew(lease, self._monotonic()):
             raise Superseded(f"the agent of {lease.node} has opened a newer connection")
+        if request.keepalive.HasField("cached_tokens"):
+            lease.cached = _read_names(request.keepalive.cached_tokens)
+        if lease.cached is not None:
+            self._lease_table.tokens.on_heartbeat(lease.node, lease.cached, time.monotonic())
         return True
+
+
+def _read_names(cached: pb.CachedTokens) -> frozenset[str]:
+    fits = len(cached.names) <= CACHED_MAX and cached.ByteSize() <= CACHED_MAX * NAME_BYTES
+    return frozenset(cached.names if fits else [ANY])
 
 
 def _log_refusal(node: str, refusal: str) -> None:

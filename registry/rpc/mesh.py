@@ -14,6 +14,7 @@ from weft.identity.credential import METADATA_KEY, SUSPENDED
 from weft.kernel.aio import Tasks, run_until_first
 from weft.kernel.codes import Code
 from weft.kernel.pacing import READS, LoopLag, Pacer
+from weft.mesh_client import PROCESS_ID_BYTES
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1 import mesh_pb2_grpc
 from weft.protocol.features import (
@@ -138,6 +139,8 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 self._proxies.track_subscription(key, service, version) as status,
             ):
                 status.features = _FEATURES.intersection(hello.features)
+                status.process_id = hello.process_id[:PROCESS_ID_BYTES]
+                status.other_processes = hello.other_processes
                 if hello.HasField("data_plane"):
                     status.set_data_plane(hello.data_plane)
                 _refuse_if_too_old(status)

@@ -1,6 +1,7 @@
 """weft.server.v1: the calls between servers that do not go through the Raft log."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -59,8 +60,11 @@ class Servers(server_pb2_grpc.ServersServicer):
         except Exception as error:
             await abort(context, error)
         if request.hears_agents:
-            heard = await hear_agents(self._liveness.leases)
+            heard = await hear_agents(self._liveness.leases, request.nodes, request.tokens)
             return pb.ProxiesResponse(has_heard_agents=True, heard_agents=heard)
+        if request.tokens:
+            sightings = self._liveness.leases.tokens.sightings(frozenset(request.tokens), time.monotonic())
+            return pb.ProxiesResponse(sightings=sightings)
         if request.confirming:
             return proxies_response(await self._proxies.local_confirmations(request.confirming))
         return proxies_response(await self._proxies.list_local(checks_state=request.checks_state))

@@ -25,6 +25,7 @@ from weft.kernel.blocking import on_disk_or
 from weft.kernel.errors import DataDirProblem, EnvironmentProblem
 from weft.protocol.releases import too_old
 
+from .relatives import Relatives
 from .sockets import Sockets
 
 PER_PACKET = 128  # sockets per packet; Linux allows 253, and their names of up to 107 octets must fit too
@@ -35,6 +36,7 @@ SERVING = b"serving"
 # A server takes four streams from an instance: one that serves, one that starts, and so many that linger.
 LINGERING_MAX = 2
 POLL_S = 0.5
+OLDER_PROCESS = "older process"  # the name of a connection to one, among the sockets
 
 NamedSocket = tuple[str, socket.socket]
 # Starts a successor with this environment. Returns only if the successor fails, with the reason.
@@ -47,8 +49,14 @@ class Handover:
     """The old process's side of a hot restart. Calls `taken` once a successor serves, which is final."""
 
     def __init__(
-        self, place: PrivateSocket, sockets: Sockets, taken: Callable[[], None], succeed: StartSuccessor
+        self,
+        place: PrivateSocket,
+        sockets: Sockets,
+        relatives: Relatives,
+        taken: Callable[[], None],
+        succeed: StartSuccessor,
     ) -> None:
+        self._relatives = relatives
         self._place = place
         self._path = place.path
         self._sockets = sockets
@@ -112,13 +120,15 @@ class Handover:
     async def _hand_over(self, successor: socket.socket) -> None:
         """Sends the sockets and handles the reply. All packets are expected to fit the socket's buffer."""
         try:
-            for packet, passed in _build_packets(list(self._sockets)):
+            older = ((OLDER_PROCESS, connection) for connection in self._relatives.older)
+            for packet, passed in _build_packets([*self._sockets, *older]):
                 socket.send_fds(successor, [packet], [passed_socket.fileno() for passed_socket in passed])
             reply = await _receive_packet(successor)
             word, _, seconds = reply.partition(b" ")
             if word == SERVING and not self._handed_over:
                 self.linger_s = float(seconds or 0)
                 self._handed_over = True
+                self._relatives.add_newer(successor)
                 self._sockets.hand_over()
                 self._on_taken_over()
                 for waiting in self._waiting:
@@ -173,8 +183,15 @@ class Takeover:
     """The new process's side of a hot restart. Calling `notify_serving` makes the old process drain."""
 
     def __init__(self, sockets: list[NamedSocket], predecessor: socket.socket) -> None:
-        self.sockets = sockets
+        self.sockets = [(name, passed) for name, passed in sockets if name != OLDER_PROCESS]
+        self._older = [passed for name, passed in sockets if name == OLDER_PROCESS]
         self._predecessor = predecessor
+
+    def introduce_to(self, relatives: Relatives) -> None:
+        relatives.add_older(self._predecessor)
+        while self._older:
+            with self._older.pop() as connection:
+                relatives.add_older(connection)
 
     def notify_serving(self, linger_s: float = 0.0) -> None:
         with contextlib.suppress(OSError):  # the old process has exited already

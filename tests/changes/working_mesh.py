@@ -22,7 +22,7 @@ from tests.support.data_plane.ingress import definition, trusting
 from tests.support.identity.tokens import token
 from tests.support.processes import free_port
 from tests.support.protocols.listener import HOST, listening
-from weft.protocol.change_risks import Risk
+from weft.protocol.change_risks import INTENTS, Risk
 from weft_cli.commands.apply import NEEDS_ATTENTION, RESULTS
 from weft_instance.supervisor.instance import Upstream
 
@@ -30,7 +30,7 @@ TICK_S, RATE, PATIENCE_S, WARM_S = 1 / TICKS_PER_S, 5, 3, 16
 BEFORE, DURING = "before", "during"  # when an election takes place
 ELECTION_WITHIN_S = 3  # of the change
 # A refusal would spare the watch its work.
-STRICT = {"Strict": True, "Accept": [it for it in Risk if it is not Risk.SLOWER]}
+STRICT = {"Strict": True, "Accept": [it for it in INTENTS if it is not Risk.SLOWER]}
 PING, PONG = b"*1\r\n$4\r\nPING\r\n", b"+PONG\r\n"
 
 
@@ -130,6 +130,8 @@ class WorkingMesh:
 
     async def apply(self, entries, **options):
         body = {"Entries": entries, "Owner": "git", "Prune": True, **options}
+        if "Accept" in body and (plan_id := (await self.plan(entries)).get("Accept")):
+            body["Accept"] = [*body["Accept"], plan_id]
         status, *_, answer = await self.client.call("PUT", "/v1/mesh/apply", body)
         assert status == 200, answer
         return orjson.loads(answer)["Number"]

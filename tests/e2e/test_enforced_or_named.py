@@ -21,6 +21,7 @@ from tests.e2e.host_api import api, log_in
 from tests.support.identity.external_ca import ExternalAuthority, named, pem
 from tests.support.machines.hosts import lan
 from tests.support.real_processes.released import released_weft
+from tests.support.refusals import id_in
 from tests.support.waiting import eventually
 from weft.protocol.machines import KEY_FILE, local_secret
 
@@ -194,7 +195,9 @@ class Mesh:
         self.cluster.run("weft snapshot save saved")
 
     def restore(self):
-        return self.cluster.run("weft snapshot restore saved --accept-widening 2>&1")
+        said = self.cluster.run("weft snapshot restore saved 2>&1", check=False)
+        accept = id_in(said)
+        return self.cluster.run(f"weft snapshot restore saved --accept {accept} 2>&1") if accept else said
 
     def enter_state(self):
         state = self.case.state
@@ -238,7 +241,7 @@ class Mesh:
             return self._end_token()
         if self.case.way == "token":
             refusal = self.pc.run(f"weft acl token delete {self.web_token['AccessorID']}", check=False)
-            assert "nothing was deleted" in refusal and "/pc/web" in refusal and self.call() == 200
+            assert "nothing was written" in refusal and "/pc/web" in refusal and self.call() == 200
         only_docs = {"Action": "allow", "HTTP": {"PathPrefix": "/docs"}}
         self.there.write("/root/permissions.json", json.dumps(self._intentions(Permissions=[only_docs])))
         self.there.write("/root/exports.json", json.dumps(exports("other")))
@@ -321,7 +324,7 @@ def test_call_is_refused_or_the_command_names_the_place(tmp_path, seed):
             eventually(mesh.is_refused, "the call is refused before the restore", WITHIN_S)
             warned = mesh.restore()
             if case.way in (*RULES, "unexport"):  # a restore brings back rules, but no certificate or peering
-                assert "access that the restore has widened" in warned
+                assert "web" in warned or "this exports orders" in warned
                 said = mesh.take_away()
             wait(lambda: mesh.is_synced(mesh.there, "orders"), "orders has the restored state")
         place = place_to_name(case)

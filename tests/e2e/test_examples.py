@@ -63,7 +63,7 @@ REFUSED = {
     "weft operator raft recover": "another Weft process",
     "weft audit verify --head 1042:5f2c...": "NUMBER:HASH",
     "weft audit verify --head 1042": "1042",
-    "weft intention create web orders --token-file": "exists",
+    "weft intention create web orders --token-file": "the deny of web => orders",
 }
 """What they name is not there; and the doctor sees a service without its sidecar."""
 _KEY = (

@@ -7,6 +7,7 @@ import pytest
 
 from tests.support.machines.hosts import lan
 from tests.support.plugins import external_programs
+from tests.support.refusals import id_in
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.peer("curl")]
@@ -76,7 +77,8 @@ def vm(tmp_path_factory):
         vm.run("weft migrate istio mesh.yaml --offline --out moved")
         vm.start("weft dev --dns-port 53 $(sed 's/^/--dns-alias /' moved/aliases.txt)")
         eventually(lambda: answers(vm, "curl -sf 127.0.0.1:8500/v1/connect/ca/roots"), "the registry serves")
-        vm.run("weft migrate istio mesh.yaml --apply --accept-wider-access")
+        accept = id_in(vm.run("weft migrate istio mesh.yaml"))
+        vm.run(f"weft migrate istio mesh.yaml --apply --accept {accept}")
         vm.start("weft gateway egress")
         for name in ("reviews", "reviews.staging", "web", "tester.staging"):
             vm.run(f"weft services register moved/services/{name}.json --credential {name}.credential")

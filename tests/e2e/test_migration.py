@@ -170,7 +170,7 @@ def test_migration_from_consul_under_load_fails_no_request(tmp_path, capsys):
                 )
 
         bridge = processes.start_weft(
-            "bridge", "migrate", "bridge", *flags(consul, weft), "--apply", "--accept-wider-access",
+            "bridge", "migrate", "bridge", *flags(consul, weft), "--apply", "--accept", "bridge",
             "--interval=1s", "--first-port=10000", f"--consul-proxy={consul.proxy_command}",
         )  # fmt: skip
         eventually(lambda: "is running" in bridge.log.read_text() or bridge.exit_code, "the bridge starts")

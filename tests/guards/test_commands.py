@@ -94,12 +94,13 @@ async def weft(tmp_path, command_output):
 async def test_loosening_access_restriction_warns_but_tightening_does_not(weft, strict, lax, words):
     await weft("config", "write", lax)
     assert "warning: this" not in await weft("config", "write", strict)
-    assert words in await weft("plan", lax, "--accept", "drift", code=3)
+    assert words in await weft("plan", lax, "--accept", "drift", code=1)
     assert words in await weft("config", "undo", "4")
 
 
 async def test_prune_reports_removed_ext_authz(weft):
     await weft("apply", "--owner", "a", checking())
+    await weft("apply", "--owner", "a", PROVIDER)
     assert "removes the authoriser auth" in await weft("apply", "--owner", "a", "--prune", PROVIDER)
 
 

@@ -23,6 +23,7 @@ from tests.sidecar.gateways.jwt_rules import PROVIDER
 from tests.support.control_plane.registry import running_registry
 from tests.support.data_plane.http1 import calling
 from tests.support.data_plane.ingress import definition
+from tests.support.refusals import id_in
 from tests.support.waiting import until
 from tests.traffic.traffic_mesh import App, TrafficMesh
 from weft.protocol.features import SIDECAR_FEATURES, XDS_FEATURES
@@ -235,7 +236,8 @@ async def test_mesh_entry_gates_only_the_change_to_permissive(site):
     ):
         status, said = await site.answer(*request)
         assert status >= 400 and "AllowEnablingPermissiveMutualTLS" in said, request
-    both = {"Entries": [OPEN, MAY_OPEN], "Accept": ["drift"]}
+    both = {"Entries": [OPEN, MAY_OPEN]}
+    both["Accept"] = [id_in((await site.answer("PUT", "/v1/mesh/apply", both))[1])]
     assert (await site.answer("PUT", "/v1/mesh/apply", both))[0] == 200
 
 

@@ -140,4 +140,7 @@ def test_export_of_all_services_notes_only_the_callers_that_an_intention_allows(
     before = world.state
     put(world, *key, Services=[{"Name": "*", "Consumers": [{"Peer": "west"}]}])
     found = run_steps(access_changes(before, world.state, [key], True))
-    assert [it[:3] for it in found] == [(Level.OPENED, "this allows", "web@west → stock")]
+    assert [it[:3] for it in found] == [
+        (Level.OPENED, "this exports", "* to west"),
+        (Level.OPENED, "this allows", "web@west → stock"),
+    ]

@@ -183,7 +183,7 @@ def test_services_move_from_discovery_to_default_deny_and_no_call_fails(company)
 
         company.entry("mesh/orders.hcl")
         assert "(plaintext " in company.follow("plan mesh", exit_code=3)
-        company.follow("apply mesh")
+        undo = company.follow("apply mesh").partition("To undo it: weft ")[2].splitlines()[0]
         refused = (0, "ConnectionRefusedError")
         orders.answers("/id", refused, LAN)
         assert old_web.get("/call")[0] != 200
@@ -200,7 +200,7 @@ def test_services_move_from_discovery_to_default_deny_and_no_call_fails(company)
         # The ways back, from the last step to the first.
         weft("intention", "audit")
         stranger.answers("/call", (200, "new-orders"))
-        weft("config", "write", company.entry("orders-open.hcl"))
+        weft(*undo.split())
         old_web.answers("/call", (200, "new-orders"))
         plain_orders = company.start("orders", "plain-orders")
         both = {orders.port, plain_orders.port}

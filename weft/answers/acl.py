@@ -247,6 +247,7 @@ class HeldToken(TypedDict):
     Adopted: NotRequired[
         Annotated[list[str], "The instances that it has registered, but that belong to their machines."]
     ]
+    Agent: NotRequired[Annotated[str, "The node whose agent has this token."]]
     Sessions: Annotated[list[str], "Their ids."]
 
 

@@ -196,7 +196,30 @@ class RuleCalls(Remark):
     Calls: list[MethodCall]
 
 
+class WriteEffect(TypedDict):
+    """What a write does to access, in sentences, as far as the token may read that."""
+
+    Weakens: Annotated[list[str], "The guards that it removes or weakens."]
+    Grants: Annotated[list[str], "Who gains access otherwise."]
+    Takes: Annotated[list[str], "Who loses access."]
+    Ends: Annotated[list[str], "The instances and agents that it ends."]
+    Confirm: Annotated[
+        list[str],
+        "Queries for `/v1/mesh/enforcement`. The loss is in force once none of them names a place. A repeat "
+        "has those of the write that it repeats, and a plan has none.",
+    ]
+
+
+class Reviewed(TypedDict):
+    """The answer to a write with `?effect`."""
+
+    Result: Annotated[Any, Schema("any|null"), "The answer without `?effect`."]
+    Changed: bool
+    Effect: WriteEffect
+
+
 class Forecast(TypedDict):
+    Effect: NotRequired[WriteEffect]
     Warnings: NotRequired[list[Finding]]
     Traffic: NotRequired[Annotated[list[Effect], "The calls that the change touches."]]
     Matches: NotRequired[list[RuleCalls]]
@@ -220,6 +243,11 @@ class Plan(Forecast):
 
     Errors: list[PlanError]
     Since: NotRequired[Annotated[int, "The number of the last change. Give it to the apply."]]
+    Accept: NotRequired[
+        Annotated[
+            str, "The id that lets an apply accept the risks of this plan, but for those of live traffic."
+        ]
+    ]
     Entries: NotRequired[list[EntryChange]]
     Unchanged: NotRequired[Annotated[int, "The number of entries that stay as they are."]]
 

@@ -120,4 +120,7 @@ class Enforcement(TypedDict):
     Services: Annotated[list[str], "The services that were checked. To ask again, give these as `service`."]
     IsRegistered: Annotated[bool, "The servers still list the instance that `deregistered` names."]
     IsRunning: Annotated[bool, "That instance may have a proxy that runs, and holds a certificate."]
+    IsDeleted: NotRequired[
+        Annotated[bool, "The servers remember the deletion of that instance, or of the `entry`."]
+    ]
     Peers: Annotated[list[str], "The peers whose servers have the revocations. Their proxies are not asked."]

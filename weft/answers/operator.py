@@ -335,3 +335,4 @@ class MachineChange(Machine):
     Changed: bool
     Revoked: Annotated[list[str], "The keys of the instances that were deregistered."]
     WorkingTokens: Annotated[list[str], "The accessor ids of the tokens with which those can register again."]
+    Unknown: Annotated[list[str], "The names of `Remove` that the list has not had lately."]

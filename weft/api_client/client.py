@@ -7,7 +7,7 @@ import socket
 import ssl
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -67,7 +67,8 @@ class ApiError(UsageError):
         self.body = text
         text += f" ({hint})" if hint else ""
         remedy = f"; {UPGRADE}" * self.has_code(Code.UNKNOWN_ENDPOINT)
-        super().__init__(f"the registry refused ({status}): {text or 'no reason given'}{remedy}")
+        refused = f"the registry refused ({status}): {text or 'no reason given'}{remedy}"
+        super().__init__(text if self.has_code(Code.NOT_ACCEPTED) else refused)
         self.status = status
         self.text = text
 
@@ -274,11 +275,18 @@ class ApiClient:
         self.print_warnings()
         return result
 
-    def print_warnings(self) -> bool:
+    @property
+    def warnings(self) -> list[str]:
+        """Those of the last response."""
+        texts: list[str] = orjson.loads(self.response_headers.get(WARNINGS, "[]"))
+        return texts
+
+    def print_warnings(self, but: Container[str] = ()) -> bool:
         """Prints the warnings of the last response. Returns whether it had any."""
-        for text in (texts := orjson.loads(self.response_headers.get(WARNINGS, "[]"))):
-            self.say(f"warning: {text}")
-        return bool(texts)
+        for text in self.warnings:
+            if text not in but:
+                self.say(f"warning: {text}")
+        return bool(self.warnings)
 
     def download(self, path: str, query: Mapping[str, Any]) -> Iterator[bytes]:
         """Yields the body of a GET in blocks. Raises ApiError, Unavailable."""
@@ -362,7 +370,7 @@ class ApiClient:
         is_page = "html" in self.response_headers.get("Content-Type", "")
         if status == 404 and codes.HEADER not in self.response_headers and not is_page:
             coded = Coded(Code.UNKNOWN_ENDPOINT)  # only a Weft that is too old sends no code
-        has_list = (status == 403 and not is_page) or coded.code is Code.RESTORE_REFUSED
+        has_list = (status == 403 and not is_page) or coded.code in (Code.NOT_ACCEPTED, Code.RESTORE_REFUSED)
         chars_max = DENIAL_CHARS_MAX if has_list else ERROR_CHARS_MAX
         hint = ""
         if coded.code is Code.TOKEN_UNKNOWN and "peer" not in coded.facts and self.uses_login:

@@ -29,6 +29,7 @@ class Code(StrEnum):
     INVALID_PEER_NAME = "invalid_peer_name"
     NEEDS_OVERRIDE = "needs_override"  # option, problem
     NO_LEADER = "no_leader"
+    NOT_ACCEPTED = "not_accepted"  # accept, and mostly problem
     NOT_FOUND = "not_found"
     NOT_SAVED = "not_saved"
     PERMISSION_DENIED = "permission_denied"  # name

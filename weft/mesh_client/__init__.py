@@ -7,3 +7,4 @@ Begin with `session.py`, which calls the registry. `identity.py` renews the cert
 PROBLEMS_MAX = 16
 """An Ack lists at most this many problems, and counts the rest."""
 CALLED_MAX = 16_384  # upstreams in one Called
+PROCESS_ID_BYTES = 8  # see `Hello.process_id`

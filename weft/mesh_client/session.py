@@ -1,6 +1,7 @@
 """The gRPC connection to the registry. TLS pins the registry's root; every call carries the credential."""
 
 import asyncio
+import os
 import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -28,7 +29,7 @@ from ..kernel.timestamps import rfc3339
 from ..protocol.features import HEARTBEATS, ONE_HEARTBEAT, SERVERS
 from ..protocol.lineage import METADATA_KEY as LINEAGE_KEY
 from ..protocol.lineage import Lineage
-from . import PROBLEMS_MAX
+from . import PROBLEMS_MAX, PROCESS_ID_BYTES
 from .errors import CallBroken, CredentialRejected, CredentialSuspended, RegistryUnreachable
 from .heartbeats import Watchdog, own_troubles
 from .links import Link, Links
@@ -109,6 +110,8 @@ class Session:
         self._failed_openings = 0  # subscriptions in a row to which no server responded
         self._failed_dials = 0  # channels in a row that never connected
         self.has_unsaved_rules: Callable[[], bool] = lambda: False  # a restart would bring back older rules
+        self.other_processes: Callable[[], int] = lambda: 0  # of this instance, as after a hot restart
+        self._process_id = os.urandom(PROCESS_ID_BYTES)
 
     @property
     def _metadata(self) -> tuple[tuple[str, str], ...]:
@@ -185,6 +188,8 @@ class Session:
         """Passes each delta to `take`, and sends the Ack that it returns. An exception ends the stream."""
         outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] = asyncio.Queue()
         first = mesh_pb2.SubscribeRequest(hello=hello)
+        first.hello.process_id = self._process_id
+        first.hello.other_processes = self.other_processes()
         first.hello.features.append(HEARTBEATS)
         if self._is_shared:
             first.hello.features.append(ONE_HEARTBEAT)
@@ -240,11 +245,15 @@ class Session:
 
     def _heartbeat(self) -> mesh_pb2.SubscribeRequest:
         self._reported = own_troubles()
-        heartbeat = mesh_pb2.Heartbeat(troubles=self._reported, has_unsaved_rules=self.has_unsaved_rules())
+        heartbeat = mesh_pb2.Heartbeat(
+            troubles=self._reported,
+            has_unsaved_rules=self.has_unsaved_rules(),
+            other_processes=self.other_processes(),
+        )
         return mesh_pb2.SubscribeRequest(heartbeat=heartbeat)
 
-    def report_saved(self) -> None:
-        """Tells the server at once that the rules are on the disk, because a command may wait for that."""
+    def send_heartbeat(self) -> None:
+        """Tells the server at once of saved rules or an ended process, for which a command may wait."""
         if self._outbox is not None:
             self._outbox.put_nowait(self._heartbeat())
 

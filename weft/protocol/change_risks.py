@@ -4,6 +4,8 @@ from collections.abc import Collection, Iterable
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
+from .overrides import ID, describe_refusal
+
 if TYPE_CHECKING:
     from ..answers.config import Finding
 
@@ -11,6 +13,7 @@ if TYPE_CHECKING:
 class Risk(StrEnum):
     """A risk for which `weft apply` refuses or undoes a change, unless the user accepts it."""
 
+    UNSEEN = "unseen"
     DRIFT = "drift"
     TAKEOVER = "takeover"
     LOST_GUARD = "lost-guard"
@@ -21,22 +24,36 @@ class Risk(StrEnum):
     UNMATCHED = "unmatched"
 
 
-ALWAYS_REFUSED = frozenset({Risk.DRIFT, Risk.TAKEOVER, Risk.EMPTY})
+ALWAYS_REFUSED = frozenset({Risk.UNSEEN, Risk.DRIFT, Risk.TAKEOVER, Risk.EMPTY})
 """These harm what the folder's author has not edited. The others need `--strict`."""
 
+WIDENING = frozenset({Risk.UNSEEN, Risk.LOST_GUARD})
+"""Only the plan's id accepts these."""
 
-def apply_error(warnings: Iterable[Finding], accepted: Collection[str], *, strict: bool) -> str:
-    """Returns why an apply of a folder with these warnings is refused, or ""."""
-    refused = [
-        warning
-        for warning in warnings
-        if (risk := warning.get("Risk")) and risk not in accepted and (strict or risk in ALWAYS_REFUSED)
-    ]
-    if not refused:
+OF_THE_PLAN = WIDENING | ALWAYS_REFUSED
+"""The plan's id accepts these. The others depend on live traffic."""
+
+INTENTS = tuple(risk for risk in Risk if risk not in WIDENING)
+
+
+def acceptance_error(value: str) -> str:
+    """Returns why an apply does not take this value of `--accept`, or ""."""
+    if value in WIDENING:
+        return f"{value} widens access, so it needs the id that the plan or the refusal prints"
+    if value in INTENTS or ID.fullmatch(value):
         return ""
-    first = refused[0]
-    entry = f"{first['Kind']}/{first['Name']} " if "Kind" in first else ""
-    cause = " ".join(f"{entry}{first['Text']}".split())  # the note of a change may have several lines
-    more = f", and {len(refused) - 1:,} more" if len(refused) > 1 else ""
-    flags = " ".join(dict.fromkeys(f"--accept {warning['Risk']}" for warning in refused))
-    return f"apply refused: {cause}{more}; fix the folder, or add {flags}"
+    return f"{value[:40]!r} is neither the id of a refusal, nor one of {', '.join(INTENTS)}"
+
+
+def apply_error(warnings: Iterable[Finding], plan_id: str, accepted: Collection[str], *, strict: bool) -> str:
+    """Returns why an apply of a folder with these warnings is refused, or ""."""
+    texts = []
+    needed = dict[str, None]()
+    for warning in warnings:
+        risk = warning.get("Risk")
+        value = plan_id if plan_id and risk in OF_THE_PLAN else risk
+        if risk and {risk, value}.isdisjoint(accepted) and (strict or risk in ALWAYS_REFUSED):
+            entry = f"{warning['Kind']}/{warning['Name']} " if "Kind" in warning else ""
+            texts.append(entry + warning["Text"])
+            needed[str(value)] = None
+    return describe_refusal(texts, list(needed), "Fix the folder") if texts else ""

@@ -1,18 +1,19 @@
 """After a command has taken access away: waits until that is enforced, and fails where it is not."""
 
 import functools
+import sys
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, cast
+from urllib.parse import parse_qs, urlencode
 
 import click
 
 from weft.answers.intentions import Enforcement
 from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.errors import WeftError
-from weft.protocol.access_kinds import guarded_service
 
 from ..views.output import say
 from ..views.progress import working
@@ -23,7 +24,6 @@ TIMEOUT_S = 12.0  # of one request, for which the servers may wait 6 s
 LOOKUP_S = 2.0  # for the question before a deregistration, which must work in an outage too
 NAMED_MAX = 20
 REMEDIES_MAX = 3
-ENTRIES_MAX = 20  # in one question, whose URL is limited
 ROUTE = "/v1/mesh/enforcement"
 _HELP = f"Exit 6 if a loss of access is not confirmed everywhere within {REQUIRED_WAIT_S:g} s.  [default: on]"
 _ANY_REMEDY = "weft operator remove-agent NODE, or weft services deregister ID"
@@ -44,6 +44,7 @@ class _Outcome:
     is_unconfirmed: bool = False
     has_remaining_access: bool = False
     remedies: dict[str, None] = field(default_factory=dict)
+    expected: dict[ApiClient, dict[str, None]] = field(default_factory=dict)  # the queries still to ask
 
     def raise_unless_done(self) -> None:
         if self.is_required is False:
@@ -63,7 +64,7 @@ def _outcome() -> _Outcome:
 
 
 def enforced_option[F: Callable[..., Any]](command: F) -> F:
-    """Makes the command fail, after all its work, if it has called `warn_unenforced` or `warn_remaining`."""
+    """Makes the command await what it has passed to `expect`, and fail at its end unless that holds."""
 
     @functools.wraps(command)
     def run(*arguments: Any, require_enforced: bool | None, **options: Any) -> None:
@@ -74,35 +75,26 @@ def enforced_option[F: Callable[..., Any]](command: F) -> F:
         except click.exceptions.Exit as ended:
             if ended.exit_code:
                 raise
+        finally:
+            if not isinstance(sys.exception(), KeyboardInterrupt | click.Abort):
+                for api in list(outcome.expected):
+                    confirm_enforced(api)
         outcome.raise_unless_done()
 
     return cast(F, click.option("--require-enforced/--no-require-enforced", default=None, help=_HELP)(run))
 
 
-class Loss(NamedTuple):
-    """What a command has taken away: access to `services` (`*` is all), certificates, or tokens' rights.
-
-    `deregistered` is the id of an instance that the command has removed at its agent. `entries` are the kinds
-    and names of written config entries. The servers decide which of those take anything away.
-    """
-
-    services: Collection[str] = ()
-    revocations: bool = False
-    tokens: bool = False
-    deregistered: str = ""
-    entries: tuple[tuple[str, str], ...] = ()
+def expect(api: ApiClient, *queries: str) -> None:
+    """Adds queries of ROUTE that must name no place before the command succeeds."""
+    if queries:
+        _outcome().expected.setdefault(api, {}).update(dict.fromkeys(queries))
 
 
-def loss_by_entries(entries: Iterable[tuple[str, str]]) -> Loss:
-    """Returns what may be lost by a change of the config entries with these kinds and names."""
-    return Loss(entries=tuple(key for key in entries if guarded_service(*key)))
-
-
-def loss_by_deregistration(api: ApiClient, service_id: str) -> Loss:
-    """Call it beforehand. Only for an instance whose proxy still runs, or with --require-enforced, must all
+def deregistration_query(api: ApiClient, service_id: str) -> str:
+    """Call it beforehand. Only for an instance whose proxy still runs, or with --require-enforced, must other
     proxies confirm the revocation. Otherwise one dead machine would fail each routine deregistration."""
     is_needed = _outcome().is_required is not None or may_proxy_run(api, service_id)
-    return Loss(revocations=is_needed, deregistered=service_id)
+    return urlencode({"deregistered": service_id} | ({"revocations": ""} if is_needed else {}))
 
 
 def may_proxy_run(api: ApiClient, service_id: str) -> bool:
@@ -126,31 +118,37 @@ def warn_remaining(api: ApiClient, text: str) -> None:
 
 
 @working("Waiting until the change is enforced everywhere")
-def confirm_enforced(api: ApiClient, loss: Loss) -> list[str]:
-    """Waits for the places that must enforce the loss. Warns of each that does not confirm it, and returns
-    those warnings. It prints only to stderr, and never raises."""
+def confirm_enforced(api: ApiClient, is_wanted: Callable[[str], bool] = bool) -> list[str]:
+    """Waits for the places that must enforce what the command has taken away so far. Warns of each that does
+    not confirm it, and returns those warnings. It prints only to stderr, and never raises."""
     outcome = _outcome()
     ends = time.monotonic() + (0 if outcome.is_required is False else REQUIRED_WAIT_S)
-    for part in _parts_of(loss):
-        report = _ask(api, part)
+    warnings = dict[str, None]()
+    for query in filter(is_wanted, outcome.expected.pop(api, ())):
+        report = _ask(api, query)
         while report.may_change and time.monotonic() < ends:
             time.sleep(PAUSE_S)
-            report = _ask(api, report.rest)
-        for text in report.warnings:
-            warn_unenforced(api, text)
+            report = _ask(api, query)
+        warnings |= dict.fromkeys(report.warnings)
         outcome.remedies |= dict.fromkeys(report.remedies)
         if report.peers:
             told = f"the servers of {', '.join(report.peers)} have the revocations"
             say(f"note: {_where(api)}{told}; `weft proxies` there shows whether their proxies do", err=True)
-        if report.warnings:
-            return report.warnings
-    return []
+        if not report.warnings and (sharing := parse_qs(query).get("shared-with")):
+            rest = "Credentials that were obtained there keep working; see: weft acl token delete --help"
+            say(f"Confirmed by {', '.join(sharing)}. {rest}", err=True)
+        if report.warnings and time.monotonic() >= ends + REQUIRED_WAIT_S:
+            break  # each further query may take seconds, and the command fails anyway
+    for text in warnings:
+        warn_unenforced(api, text)
+    return list(warnings)
 
 
-def _parts_of(loss: Loss) -> Iterator[Loss]:
-    if any(loss):
-        for start in range(0, len(loss.entries) or 1, ENTRIES_MAX):
-            yield loss._replace(entries=loss.entries[start : start + ENTRIES_MAX])
+def ask_once(api: ApiClient, query: str) -> Enforcement:
+    answer: Enforcement = api.fresh_copy(TIMEOUT_S).call(
+        "GET", ROUTE, parse_qs(query, keep_blank_values=True)
+    )
+    return answer
 
 
 def _where(api: ApiClient) -> str:
@@ -158,34 +156,25 @@ def _where(api: ApiClient) -> str:
 
 
 class _Report(NamedTuple):
-    rest: Loss  # what to ask about next, so that a later write of an entry cannot hide this one
     warnings: list[str]
     may_change: bool
     remedies: Collection[str] = ()
     peers: Collection[str] = ()  # those that have the revocations
 
 
-def _ask(api: ApiClient, loss: Loss) -> _Report:
-    query = {
-        "service": tuple(sorted({*loss.services, *(guarded_service(*key) for key in loss.entries)})),
-        "entry": tuple(map("/".join, loss.entries)),
-        "revocations": ("",) * loss.revocations,
-        "tokens": ("",) * loss.tokens,
-        "deregistered": loss.deregistered or (),
-    }
+def _ask(api: ApiClient, query: str) -> _Report:
     try:
-        answer: Enforcement = api.fresh_copy(TIMEOUT_S).call("GET", ROUTE, query)
+        answer = ask_once(api, query)
     except WeftError as error:
         is_final = isinstance(error, ApiError) and error.status < 429
-        return _Report(loss, [f"cannot tell whether the change is enforced: {error}"], not is_final)
+        return _Report([f"cannot tell whether the change is enforced: {error}"], not is_final)
     places = answer["Unconfirmed"]
     lines = [f"not confirmed by {row['Kind']} {row['Name']}: {row['Reason']}" for row in places[:NAMED_MAX]]
     if len(places) > NAMED_MAX:
         lines.append(f"not confirmed by {len(places) - NAMED_MAX} more; see: weft proxies{api.cluster_flag}")
     if answer["HasHidden"]:
         lines.append("not confirmed in places that the token may not read")
-    rest = loss._replace(services=answer["Services"], entries=()) if answer.get("Services") else loss
     remedies = [f"{remedy}{api.cluster_flag}" for row in places if (remedy := row.get("Remedy"))]
     if not remedies and (answer["HasHidden"] or any(row["Kind"] != "peer" for row in places)):
         remedies = [_ANY_REMEDY]
-    return _Report(rest, lines, bool(lines), remedies, answer["Peers"])
+    return _Report(lines, bool(lines), remedies, answer["Peers"])

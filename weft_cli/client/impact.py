@@ -1,15 +1,11 @@
 """Warns before a write about the calls and tokens that it will break."""
 
 import sys
-from collections.abc import Mapping
-from typing import Any
 
 import click
-import orjson
 
 from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.codes import Code
-from weft.protocol.warning_header import WARNINGS
 
 from ..views.output import say
 
@@ -18,22 +14,13 @@ yes_option = click.option(
 )
 
 
-def write_after_warning(
-    api: ApiClient,
-    impact: str,
-    method: str,
-    path: str,
-    body: Any = None,
-    *,
-    yes: bool,
-    query: Mapping[str, str] | None = None,
-) -> None:
-    """Sends a write request, after printing what it will break according to `/v1/impact/<impact>`.
+def warn_before_write(api: ApiClient, impact: str, *, yes: bool) -> list[str]:
+    """Prints and returns what a write will break according to `/v1/impact/<impact>`.
 
-    If there are such warnings, it first asks for consent on a terminal, unless `yes` is set.
+    If there are such warnings, it asks for consent on a terminal, unless `yes` is set.
     """
     try:
-        texts = api.get(f"/v1/impact/{impact}")
+        texts: list[str] = api.get(f"/v1/impact/{impact}")
     except ApiError as error:
         if error.has_code(Code.UNKNOWN_ENDPOINT):
             raise
@@ -42,7 +29,4 @@ def write_after_warning(
         say(f"warning: {text}", err=True)
     if texts and not yes and sys.stdin.isatty() and sys.stderr.isatty():
         click.confirm("Continue?", abort=True, err=True)
-    api.call(method, path, query, body)
-    for text in orjson.loads(api.response_headers.get(WARNINGS, "[]")):
-        if text not in texts:
-            say(f"warning: {text}", err=True)
+    return texts

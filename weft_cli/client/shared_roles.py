@@ -7,9 +7,6 @@ from weft.answers.acl import RoleSharing
 from weft.api_client.client import ApiClient
 from weft.protocol.peers import HOLDING_PEERS
 
-from ..views.output import say
-from .enforcement import warn_unenforced
-
 CONFIRM_S = 5.0  # a connected peer needs a round trip, and one that reconnects a second more
 
 
@@ -49,20 +46,3 @@ def unconfirmed_peers(api: ApiClient, peers: Collection[str]) -> list[str]:
 def affected_peers(api: ApiClient) -> set[str]:
     """Returns the peers that may have a copy of the ACL object that `api`'s last request changed."""
     return set(filter(None, api.response_headers.get(HOLDING_PEERS, "").split(",")))
-
-
-def confirm_revocation(api: ApiClient, peers: Collection[str]) -> None:
-    """Waits for `peers` to confirm that they have applied a revocation, and prints those that did.
-
-    Unless all of them confirm in time, the command exits with 6.
-    """
-    left = unconfirmed_peers(api, peers)
-    if done := sorted({*peers} - {*left}):
-        rest = "Credentials that were obtained there keep working; see: weft acl token delete --help"
-        say(f"Confirmed by {', '.join(done)}. {rest}", err=True)
-    if left:
-        warn_unenforced(
-            api,
-            f"revoked here, but not confirmed by {', '.join(left)}. Access may continue there until the link "
-            "is back or --max-stale has passed. To stop it now, run there: weft acl token block",
-        )

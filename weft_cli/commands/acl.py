@@ -7,9 +7,10 @@ from click.decorators import FC
 
 from weft.answers.acl import HeldToken, Holdings, Policy, Token
 from weft.api_client.client import ApiClient, errors_in_file
+from weft.protocol.overrides import id_error
 
 from ..client.api_options import api_list_options, api_options
-from ..client.enforcement import Loss, confirm_enforced, enforced_option
+from ..client.enforcement import enforced_option
 from ..client.holdings import (
     Holder,
     bare_token,
@@ -19,14 +20,25 @@ from ..client.holdings import (
     require_one_issuer,
 )
 from ..client.impact import yes_option
+from ..client.writes import create_once, write
 from ..options.basic import description_option, read_text_or_stdin
+from ..options.changes import accept_option
 from ..views import survivors
-from ..views.output import say, show, show_result, show_text, takes_format
+from ..views.output import UNCHANGED, say, show, show_result, show_text, takes_format
 from .acl_delete import ENDED, delete_tokens
 from .acl_logins import GROUPS, format_grants, sharing_rows
 from .acl_peers import peer
 from .acl_revoke import ACCEPTABLE, revoke_everything
-from .acl_update import delete_by_name, fetch_by_name, grant_options, new_description, new_name, update
+from .acl_update import (
+    delete_by_name,
+    fetch_by_name,
+    find_by_name,
+    grant_options,
+    has_fields,
+    new_description,
+    new_name,
+    update,
+)
 
 TEXT_CHARS_MAX = 64 * 1024  # the registry's limit for a policy's rules
 _rules_file_option = click.option(
@@ -196,13 +208,9 @@ def token_update(api: ApiClient, form: str, accessor: str, description: str | No
     allow_from_autoenv=False,
     help="Also end credentials and sessions, block imported tokens, and fail if any access survives.",
 )
-@click.option(
-    "--accept",
-    type=click.Choice(ACCEPTABLE),
-    multiple=True,
-    allow_from_autoenv=False,
-    metavar="KIND",
-    help=f"Let --everything accept that this survives: {', '.join(ACCEPTABLE)}. Repeat it for several.",
+@accept_option(
+    lambda value: "" if value in ACCEPTABLE else id_error(value),
+    f"Or let --everything accept that this survives: {', '.join(ACCEPTABLE)}. Repeat it for several.",
 )
 @enforced_option
 @api_list_options
@@ -236,10 +244,10 @@ def token_delete(
         raise click.UsageError("--everything revokes the credentials; leave out --keep-credentials")
     if everything or (revokes and len(api) > 1):
         revoke_everything(api, holder, accept, form)
-    elif accept or len(api) > 1:
-        raise click.UsageError("--accept and several clusters need --everything")
+    elif set(accept).intersection(ACCEPTABLE) or len(api) > 1:
+        raise click.UsageError("--accept KIND and several clusters need --everything")
     else:
-        delete_tokens(api[0], holder, *_select_tokens(api[0], holder), form, revokes)
+        delete_tokens(api[0], holder, *_select_tokens(api[0], holder), form, revokes, accept)
 
 
 @token.command("block")
@@ -257,9 +265,8 @@ def token_block(
     ]
     blocked = [row["AccessorID"] for row in rows if accessor or "Home" in row]
     for accessor_id in blocked:
-        api.write("PUT", f"/v1/acl/block/{accessor_id}")
+        write(api, "PUT", f"/v1/acl/block/{accessor_id}")
     show_result(form, {"Blocked": blocked}, *(f"Blocked: token {accessor_id}" for accessor_id in blocked))
-    confirm_enforced(api, Loss(tokens=True))
     if len(blocked) < len(rows):
         raise click.ClickException(f"{subject} still has tokens of this cluster; see: weft acl token delete")
 
@@ -317,18 +324,24 @@ def policy() -> None:
 )
 @_rules_file_option
 @description_option
+@enforced_option
 @api_options
 @takes_format
 def policy_create(
     api: ApiClient, form: str, name: str, rules: str, rules_file: str, description: str
 ) -> None:
-    """Create the policy NAME."""
+    """Create the policy NAME. A repeat changes nothing, and exits with 0."""
     if bool(rules) == bool(rules_file):
         raise click.UsageError("specify exactly one of --rules and --rules-file")
     text = read_text_or_stdin(rules_file, "--rules-file", 4 * TEXT_CHARS_MAX) if rules_file else rules
     body = {"Name": name, "Description": description, "Rules": text}
+    stored = find_by_name(api, "policy", name)
+    is_equal = has_fields(stored, body) and not stored.get("Datacenters")
     with errors_in_file(rules_file):
-        _show_policy(form, api.call("PUT", "/v1/acl/policy", None, body))
+        row, is_new = create_once(api, "policy", body, stored, is_equal)
+    _show_policy(form, row)
+    if not is_new:
+        say(UNCHANGED, err=form == "json")
 
 
 @policy.command("list")

@@ -1,18 +1,18 @@
 """`weft acl token delete` in one cluster: deletes tokens, and revokes or keeps what they have obtained."""
 
+from collections.abc import Sequence
 from shlex import quote
 from typing import Any
 
 import click
 
 from weft.answers.acl import HeldToken, Holdings
-from weft.api_client.client import ApiClient, TooOld
+from weft.api_client.client import ApiClient, ApiError, TooOld
 from weft.protocol import holders
+from weft.protocol.overrides import describe_refusal, override_id
 
-from ..client.enforcement import Loss, confirm_enforced
 from ..client.holdings import Holder
-from ..client.shared_roles import affected_peers, confirm_revocation
-from ..doctor.finding import SHOWN_MAX, format_names
+from ..client.writes import show_write, was_deleted, write
 from ..views import survivors
 from ..views.output import say, show_result
 
@@ -20,7 +20,13 @@ ENDED = "ended, but instances hold credentials from it"
 
 
 def delete_tokens(
-    api: ApiClient, holder: Holder, rows: list[HeldToken], holdings: Holdings, form: str, revokes: bool | None
+    api: ApiClient,
+    holder: Holder,
+    rows: list[HeldToken],
+    holdings: Holdings,
+    form: str,
+    revokes: bool | None,
+    accept: Sequence[str],
 ) -> None:
     """Deletes those of `rows` that belong to this cluster. Raises ClickException and WeftError.
 
@@ -29,52 +35,61 @@ def delete_tokens(
     accessor, subject, _ = holder
     own = [row for row in rows if accessor or "Home" not in row or "Ended" in row]
     if revokes is None:
-        _refuse_if_in_use(own)
-        revokes = True  # whatever a thief obtains between the listing and the deletion
+        _refuse_if_in_use(own, accept)
     documents = []
     lines = []
-    peers = set[str]()
     for row in own:
         if subject and "Ended" in row and not row["Credentials"]:
             continue  # there is nothing to delete or revoke
-        if subject and "Ended" in row and not revokes:
+        if subject and "Ended" in row and revokes is False:
             lines.append(f"Token {row['AccessorID']} has {ENDED}. To revoke them, use --revoke-credentials.")
             continue
-        document, output = _delete_token(api, row, revokes)
+        try:
+            document, output = _delete_token(api, row, revokes, accept)
+        except ApiError as refusal:
+            if not (refusal.status == 404 and accessor and was_deleted(api, "token", accessor)):
+                raise
+            show_write(form, {"AccessorID": accessor}, f"Deleted: token {accessor}", has_changed=False)
+            return
         documents.append(document)
         lines += output
-        peers |= affected_peers(api)
     if subject and own:
         lines.append(f"{subject} can log in again while a JWT of theirs is valid and matches a binding rule.")
     show_result(form, documents[0] if accessor else documents, *lines)
     _warn_of_survivors(rows, holdings, accessor or f"--subject {quote(subject or '')}")
-    has_revoked = revokes and any(document["Credentials"] for document in documents)
-    confirm_enforced(api, Loss(revocations=has_revoked, tokens=True))
-    confirm_revocation(api, peers)
     if homes := sorted({row["Home"] for row in rows if row not in own and not row["Blocked"]}):
         raise click.ClickException(
             f"{subject} still has tokens from {', '.join(homes)}; delete them there, or see: weft acl token "
             f"block"
         )
-    if revokes and "UnrecordedLeaves" in holdings:
+    if revokes is not False and "UnrecordedLeaves" in holdings:
         raise click.ClickException(f"the revocation may be incomplete: {holdings['UnrecordedLeaves']}")
 
 
-def _refuse_if_in_use(rows: list[HeldToken]) -> None:
-    names = list(dict.fromkeys(name for row in rows for name in row["Credentials"]))
-    if len(names) > SHOWN_MAX:
-        say(*names, err=True)
-    if names:
-        raise click.ClickException(
-            f"nothing was deleted, because these depend on the token: {format_names(names)}; add "
-            "--revoke-credentials to end them, or --keep-credentials to delete only the token"
+def _refuse_if_in_use(rows: list[HeldToken], accept: Sequence[str]) -> None:
+    """Refuses as the servers would, but before the first of several tokens is deleted."""
+    findings = []
+    needed = []
+    other_way = ""
+    for row in rows:
+        own, facts, advice = holders.refusal_of_deletion(
+            row["AccessorID"], row["Credentials"], row.get("Agent", "")
         )
+        if own and override_id(facts) not in accept:
+            findings += own
+            needed.append(override_id(facts))
+            other_way = advice
+    if findings:
+        raise click.ClickException(describe_refusal(findings, needed, other_way))
 
 
-def _delete_token(api: ApiClient, row: HeldToken, revokes: bool) -> tuple[dict[str, Any], list[str]]:
+def _delete_token(
+    api: ApiClient, row: HeldToken, decision: bool | None, accept: Sequence[str]
+) -> tuple[dict[str, Any], list[str]]:
     accessor = row["AccessorID"]
-    path = f"/v1/acl/token/{accessor}"
-    api.write("DELETE", path, {"credentials": "revoke" if revokes else "keep"})
+    revokes = decision is not False
+    query = {} if decision is None else {"credentials": "revoke" if revokes else "keep"}
+    write(api, "DELETE", f"/v1/acl/token/{accessor}", {**query, "accept": accept})
     credentials = holders.from_headers(api.response_headers)
     if credentials is None:
         raise TooOld("the credentials of the deleted token")

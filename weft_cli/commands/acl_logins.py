@@ -1,6 +1,7 @@
 """`weft acl role`, `auth-method` and `binding-rule`: the permissions that a login grants."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -9,14 +10,26 @@ import orjson
 from weft.answers import Json
 from weft.answers.acl import AuthMethod, BindingRule, Grants, Link, Role
 from weft.api_client.client import ApiClient
+from weft.kernel.durations import parse_duration_s
+from weft.kernel.errors import WeftError
 from weft.kernel.text import parse_json
 
 from ..client.api_options import api_options
-from ..client.enforcement import Loss, confirm_enforced, enforced_option
-from ..client.shared_roles import affected_peers, confirm_revocation
+from ..client.enforcement import enforced_option
+from ..client.writes import create_once, show_write
 from ..options.basic import description_option, read_text_or_stdin
-from ..views.output import show, show_result, show_text, takes_format
-from .acl_update import delete_by_name, fetch_by_name, grant_options, new_description, new_name, update
+from ..views.output import show, show_text, takes_format
+from .acl_update import (
+    delete_by_name,
+    delete_once,
+    fetch_by_name,
+    find_by_name,
+    grant_options,
+    has_fields,
+    new_description,
+    new_name,
+    update,
+)
 
 CONFIG_BYTES_MAX = 64 * 1024  # the registry's limit
 _TTL_DEFAULT = "8h"  # the registry's default for the type oidc
@@ -49,6 +62,7 @@ def role() -> None:
     metavar="SERVICE",
     help="Attach this service identity. May be repeated.",
 )
+@enforced_option
 @api_options
 @takes_format
 def role_create(
@@ -59,15 +73,21 @@ def role_create(
     policies: tuple[str, ...],
     services: tuple[str, ...],
 ) -> None:
-    """Create the role NAME."""
+    """Create the role NAME. A repeat changes nothing, and exits with 0."""
     body = {
         "Name": name,
         "Description": description,
         "Policies": [{"Name": policy} for policy in policies],
         "ServiceIdentities": [{"ServiceName": service} for service in services],
     }
-    row: Role = api.call("PUT", "/v1/acl/role", None, body)
-    show_result(form, row, f"Created: role {row['Name']}")
+    stored = find_by_name(api, "role", name)
+    grants = sorted([*policies, *(f"service:{service}" for service in services)]) or ["-"]
+    is_equal = (
+        has_fields(stored, {"Description": description})
+        and sorted(format_grants(stored).split(", ")) == grants
+    )
+    row, is_new = create_once(api, "role", body, stored, is_equal)
+    show_write(form, row, f"Created: role {row['Name']}", has_changed=is_new)
 
 
 @role.command("list")
@@ -158,6 +178,7 @@ def auth_method() -> None:
 @_locality_option
 @_display_name_option
 @description_option
+@enforced_option
 @api_options
 @takes_format
 def method_create(
@@ -182,8 +203,20 @@ def method_create(
         body["TokenLocality"] = locality
     if display_name:
         body["DisplayName"] = display_name
-    row: AuthMethod = api.write("PUT", "/v1/acl/auth-method", None, body)
-    show_result(form, row, f"Created: auth method {row['Name']}")
+    stored = None
+    with suppress(WeftError):  # any error is left to the write
+        stored = api.get(f"/v1/acl/auth-method/{name}", consistent="")
+    row, is_new = create_once(api, "auth-method", body, stored, _is_same_method(stored, body))
+    show_write(form, row, f"Created: auth method {row['Name']}", has_changed=is_new)
+
+
+def _is_same_method(stored: Json | None, wanted: Json) -> bool:
+    """The servers never show the client's secret, so a method with one cannot be compared."""
+    if stored is None:
+        return False
+    lifetimes = {parse_duration_s(method.get("MaxTokenTTL") or "0s") for method in (stored, wanted)}
+    others = {name: value for name, value in wanted.items() if name != "MaxTokenTTL"}
+    return len(lifetimes) == 1 and has_fields(stored, others)
 
 
 def _read_config(name: str) -> Any:
@@ -216,6 +249,7 @@ def method_read(api: ApiClient, form: str, name: str) -> None:
 @_locality_option
 @_display_name_option
 @new_description
+@enforced_option
 @api_options
 @takes_format
 def method_update(
@@ -249,10 +283,8 @@ def method_update(
 @takes_format
 def method_delete(api: ApiClient, form: str, name: str) -> None:
     """Delete the auth method NAME. Its binding rules and its tokens are deleted too."""
-    api.call("DELETE", f"/v1/acl/auth-method/{name}")
-    show_result(form, {"Name": name}, f"Deleted: auth method {name}")
-    confirm_enforced(api, Loss(tokens=True))
-    confirm_revocation(api, affected_peers(api))
+    has_changed = delete_once(api, "auth-method", name)
+    show_write(form, {"Name": name}, f"Deleted: auth method {name}", has_changed=has_changed)
 
 
 @click.group("binding-rule")
@@ -275,6 +307,7 @@ def binding_rule() -> None:
     help='Match only some logins, for example value.team == "a".  [default: all logins]',
 )
 @description_option
+@enforced_option
 @api_options
 @takes_format
 def rule_create(
@@ -288,8 +321,12 @@ def rule_create(
         "Selector": selector,
         "Description": description,
     }
-    row: BindingRule = api.write("PUT", "/v1/acl/binding-rule", None, body)
-    show_result(form, row, f"Created: binding rule {row['ID']}")
+    rules = list[Json]()
+    with suppress(WeftError):  # any error is left to the write
+        rules = api.get("/v1/acl/binding-rules", authmethod=method, consistent="")
+    stored = next((rule for rule in rules if has_fields(rule, body)), None)
+    row, is_new = create_once(api, "binding-rule", body, stored, is_equal=True)
+    show_write(form, row, f"Created: binding rule {row['ID']}", has_changed=is_new)
 
 
 @binding_rule.command("list")
@@ -321,6 +358,7 @@ def rule_read(api: ApiClient, form: str, rule_id: str) -> None:
 @click.option("--bind-name", metavar="NAME", help="The name to bind. ${value.NAME} inserts a claim.")
 @click.option("--selector", metavar="EXPRESSION", help='Match only some logins; "" matches all.')
 @new_description
+@enforced_option
 @api_options
 @takes_format
 def rule_update(api: ApiClient, form: str, rule_id: str, **params: str | None) -> None:
@@ -338,11 +376,8 @@ def rule_update(api: ApiClient, form: str, rule_id: str, **params: str | None) -
 @takes_format
 def rule_delete(api: ApiClient, form: str, rule_id: str) -> None:
     """Delete a binding rule. The tokens to which it has granted something end."""
-    api.write("DELETE", f"/v1/acl/binding-rule/{rule_id}")
-    show_result(form, {"ID": rule_id}, f"Deleted: binding rule {rule_id}")
-    peers = affected_peers(api)
-    confirm_enforced(api, Loss(tokens=True))
-    confirm_revocation(api, peers)
+    has_changed = delete_once(api, "binding-rule", rule_id)
+    show_write(form, {"ID": rule_id}, f"Deleted: binding rule {rule_id}", has_changed=has_changed)
 
 
 def _show_role(form: str, row: Role) -> None:

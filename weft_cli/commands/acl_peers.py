@@ -8,8 +8,9 @@ from weft.answers.acl import Role, RoleSharing
 from weft.api_client.client import ApiClient
 
 from ..client.api_options import api_options
-from ..client.enforcement import Loss, confirm_enforced, enforced_option
-from ..client.shared_roles import await_peers, confirm_revocation, peer_statuses, unconfirmed_peers
+from ..client.enforcement import enforced_option
+from ..client.shared_roles import await_peers, peer_statuses, unconfirmed_peers
+from ..client.writes import write
 from ..views.output import say, show, show_result, takes_format
 from .acl_update import fetch_by_name
 
@@ -44,9 +45,8 @@ def export(api: ApiClient, form: str, name: str, roles: tuple[str, ...]) -> None
 def unexport(api: ApiClient, form: str, name: str, roles: tuple[str, ...]) -> None:
     """Stop exporting roles to PEER, and wait until it confirms that."""
     for role in _fetch_roles(api, roles):
-        api.write("DELETE", f"/v1/acl/export/{name}", {"role": role["Name"]})
+        write(api, "DELETE", f"/v1/acl/export/{name}", {"role": role["Name"]})
     _show_status(api, form, name, f"No longer exported to {name}: {', '.join(roles)}")
-    confirm_revocation(api, [name])
 
 
 @peer.command()
@@ -64,11 +64,9 @@ def unexport(api: ApiClient, form: str, name: str, roles: tuple[str, ...]) -> No
 def accept(api: ApiClient, form: str, name: str, ceiling: str, max_stale: str) -> None:
     """Accept the roles that PEER exports to this cluster, now and later."""
     body = {"Ceiling": {"Name": ceiling}, **({"MaxStale": max_stale} if max_stale else {})}
-    had_ceiling = any(peer == name and row["Import"] for peer, row in peer_statuses(api).items())
-    api.write("PUT", f"/v1/acl/import/{name}", None, body)
+    write(api, "PUT", f"/v1/acl/import/{name}", None, body)
     await_peers(api, [name], lambda _, now: now["Import"] and now["Import"]["Synced"])
     _show_status(api, form, name, f"Accepted: the roles of {name}, within {ceiling}")
-    confirm_enforced(api, Loss(tokens=had_ceiling))  # the new one may be lower
 
 
 @peer.command()
@@ -78,9 +76,8 @@ def accept(api: ApiClient, form: str, name: str, ceiling: str, max_stale: str) -
 @takes_format
 def reject(api: ApiClient, form: str, name: str) -> None:
     """Stop accepting the roles of PEER. Its tokens stop working here at once."""
-    api.write("DELETE", f"/v1/acl/import/{name}")
+    write(api, "DELETE", f"/v1/acl/import/{name}")
     show_result(form, {"Peer": name}, f"No token of {name} works here any more.")
-    confirm_enforced(api, Loss(tokens=True))
 
 
 @peer.command("list")

@@ -13,9 +13,10 @@ from weft.kernel.codes import Code
 from weft.kernel.errors import WeftError
 from weft.protocol import holders
 
-from ..client.enforcement import Loss, confirm_enforced
+from ..client.enforcement import confirm_enforced, expect
 from ..client.holdings import Holder, fetch_holdings, require_one_issuer
 from ..client.shared_roles import affected_peers, unconfirmed_peers
+from ..client.writes import was_deleted, write
 from ..views import survivors
 from ..views.output import show_result
 from ..views.survivors import Kind, Survivor
@@ -37,6 +38,7 @@ class Revocation:
     )
     people: list[NamedPerson] = field(default_factory=list)  # the named logins of all listings
     errors: list[str] = field(default_factory=list)
+    was_deleted: bool = False  # the cluster remembers an earlier deletion of the token
 
     @property
     def name(self) -> str:
@@ -71,10 +73,10 @@ class Revocation:
         is_stored = not token.get("Ended")
         if is_stored and "Home" in token and not token["Blocked"]:
             with _unless_gone():
-                self.api.call("PUT", f"/v1/acl/block/{accessor}")
+                write(self.api, "PUT", f"/v1/acl/block/{accessor}", is_quiet=True)
                 self.ended["Blocked"].append(accessor)
         with _unless_gone():
-            self.api.call("DELETE", f"/v1/acl/token/{accessor}", {"credentials": "revoke"})
+            write(self.api, "DELETE", f"/v1/acl/token/{accessor}", {"credentials": "revoke"}, is_quiet=True)
             self.ended["Deleted"] += [accessor] if is_stored and "Home" not in token else []
             self.peers |= affected_peers(self.api)
             if (revoked := holders.from_headers(self.api.response_headers)) is None:
@@ -88,6 +90,15 @@ class Revocation:
         with suppress(WeftError):  # each peer is queried directly, or reported as not queried
             unconfirmed_peers(self.api, self.peers)
 
+    def confirm(self) -> list[str]:
+        """Returns the places that do not confirm. The peers have been asked directly."""
+        if self.latest and not any(self.ended.values()):  # this may repeat a revocation
+            accessor = self.holder.accessor
+            self.was_deleted = bool(accessor and was_deleted(self.api, "token", accessor))
+            if not self.was_deleted:
+                expect(self.api, "revocations&tokens")
+        return confirm_enforced(self.api, lambda query: not query.startswith("shared-with="))
+
     def find_survivors(self) -> Iterator[Survivor]:
         yield from (Survivor(Kind.FAILED, self.name, error) for error in dict.fromkeys(self.errors))
         if self.before and self.latest:
@@ -99,7 +110,7 @@ class Revocation:
     @property
     def has_match(self) -> bool:
         was_found = self.before and (self.before["Tokens"] or self.before["Made"])
-        return bool(was_found) or any(self.ended.values())
+        return bool(was_found) or self.was_deleted or any(self.ended.values())
 
     @contextmanager
     def _recording_failure(self, what: str) -> Iterator[None]:
@@ -131,18 +142,15 @@ def revoke_everything(apis: Sequence[ApiClient], holder: Holder, accept: Sequenc
             [token for cluster in clusters if cluster.before for token in cluster.before["Tokens"]]
         )
     _end_everywhere([cluster for cluster in clusters if cluster.before])
+    unconfirmed = [
+        {"Cluster": cluster.name, "Text": text} for cluster in clusters for text in cluster.confirm()
+    ]
     left = [
         *(survivor for cluster in clusters for survivor in cluster.find_survivors()),
         *_find_gaps(holder, clusters),
         *_find_namesakes(holder, clusters),
     ]
     kinds = sorted({survivor.kind.value for survivor in left}.difference(accept))
-    unconfirmed = [
-        {"Cluster": cluster.name, "Text": text}
-        for cluster in clusters
-        if cluster.latest
-        for text in confirm_enforced(cluster.api, Loss(revocations=True, tokens=True))
-    ]
     document = {
         "Complete": not kinds and not unconfirmed,
         "Clusters": [

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 
@@ -11,12 +12,11 @@ from click.decorators import FC
 from weft.answers import Json
 from weft.answers.acl import BindingRule, Policy, Role
 from weft.api_client.client import ApiClient, ApiError
+from weft.kernel.errors import WeftError
 
 from ..client.conditional import if_unchanged
-from ..client.enforcement import Loss, confirm_enforced, warn_unenforced
-from ..client.impact import write_after_warning
-from ..client.lost_rights import may_lose_rights
-from ..client.shared_roles import affected_peers, confirm_revocation, unconfirmed_peers
+from ..client.impact import warn_before_write
+from ..client.writes import show_write, was_deleted, write
 from ..views.output import say, show_result
 
 _ID_FIELDS = {"token": "AccessorID", "auth-method": "Name"}  # the others have an `ID`
@@ -71,6 +71,30 @@ def fetch_by_name(api: ApiClient, kind: str, name: str) -> Any:
     return api.get(f"/v1/acl/{kind}/{name}")
 
 
+def find_by_name(api: ApiClient, kind: str, name: str) -> Any:
+    """Returns the policy or role, or None. Any error is left to the write that follows."""
+    with suppress(WeftError):
+        return api.get(f"/v1/acl/{kind}/name/{name}", consistent="")
+    return None
+
+
+def has_fields(stored: Json | None, wanted: Json) -> bool:
+    return stored is not None and all(
+        (stored.get(name) or None) == (value or None) for name, value in wanted.items()
+    )
+
+
+def delete_once(api: ApiClient, kind: str, name: str) -> bool:
+    """Deletes an auth method or a binding rule. Returns False for a repeat. Raises ApiError."""
+    try:
+        write(api, "DELETE", f"/v1/acl/{kind}/{name}")
+    except ApiError as refusal:
+        if not (refusal.status == 404 and was_deleted(api, kind, name)):
+            raise
+        return False
+    return True
+
+
 def update(
     api: ApiClient, kind: str, which: str, fields: Mapping[str, object], **grants: Sequence[str]
 ) -> Any:
@@ -102,11 +126,6 @@ def update(
             changes[grant.field] = retained + missing
     body = {name: value for name, value in old.items() if name not in _READ_ONLY_FIELDS} | changes
     new = _replace(api, kind, old, body)
-    peers = affected_peers(api)
-    if may_lose_rights(api, old, new, changes):
-        for peer in unconfirmed_peers(api, peers):
-            warn_unenforced(api, f"{peer} has not confirmed the change; see: weft acl peer list")
-        confirm_enforced(api, Loss(tokens=True))
     for rule in rules:
         _warn_of_lost_binding(rule, f"update {rule['ID']} --bind-name {changes['Name']}")
     return new
@@ -116,7 +135,7 @@ def _replace(api: ApiClient, kind: str, old: Json, body: Json) -> Any:
     """Writes `body` unless the object has changed since `old` was read. Raises ApiError."""
     path = f"/v1/acl/{kind}/{old[_ID_FIELDS.get(kind, 'ID')]}"
     try:
-        return api.write("PUT", path, if_unchanged(old), body)
+        return write(api, "PUT", path, if_unchanged(old), body)["Result"]
     except ApiError as error:
         if error.status == 409 and api.get(path, consistent="")["ModifyIndex"] != old["ModifyIndex"]:
             raise ApiError(
@@ -127,18 +146,20 @@ def _replace(api: ApiClient, kind: str, old: Json, body: Json) -> Any:
 
 def delete_by_name(api: ApiClient, form: str, kind: str, name: str, *, yes: bool = False) -> None:
     """Deletes the policy or role with this name or id. Raises ApiError."""
-    row: Policy | Role = fetch_by_name(api, kind, name)
+    try:
+        row: Policy | Role = fetch_by_name(api, kind, name)
+    except ApiError as refusal:
+        if not (refusal.status == 404 and was_deleted(api, kind, name)):
+            raise
+        show_write(form, {"Name": name}, f"Deleted: {kind} {name}", has_changed=False)
+        return
     rules = _rules_that_bind(api, kind, row["Name"])
     path = f"/v1/acl/{kind}/{row['ID']}"
-    if kind == "policy":
-        write_after_warning(api, f"policy/{row['ID']}", "DELETE", path, yes=yes, query=if_unchanged(row))
-    else:
-        api.call("DELETE", path, if_unchanged(row))
+    warned = warn_before_write(api, f"policy/{row['ID']}", yes=yes) if kind == "policy" else []
+    write(api, "DELETE", path, if_unchanged(row), warned=warned)
     show_result(form, {"ID": row["ID"], "Name": name}, f"Deleted: {kind} {name}")
     for rule in rules:
         _warn_of_lost_binding(rule, f"delete {rule['ID']}")
-    confirm_enforced(api, Loss(tokens=True))
-    confirm_revocation(api, affected_peers(api))
 
 
 def _rules_that_bind(api: ApiClient, kind: str, name: str) -> list[BindingRule]:

@@ -15,7 +15,7 @@ from weft.protocol.change_limits import WATCH_S_MAX, WATCH_S_MIN
 from weft.protocol.change_risks import Risk, apply_error
 
 from ..client.api_options import multi_cluster_options
-from ..client.enforcement import confirm_enforced, enforced_option, loss_by_entries
+from ..client.enforcement import confirm_enforced, enforced_option
 from ..folders.planning import Folder
 from ..folders.rollout import Progress, roll_out
 from ..options.basic import GroupedCommand, seconds_between
@@ -63,8 +63,8 @@ def command(connect: Callable[[], list[ApiClient]], form: str, directory: Path, 
     The command prints the plan first, as `weft plan` does. The exit code is 2 if the files are invalid, 4 if
     --watch has undone the change, 5 if the watch needs your attention, and 6 if a proxy has not confirmed.
 
-    It refuses to overwrite what was changed outside the folder (drift) or belongs to another owner
-    (takeover), and to prune with an empty folder (empty), unless --accept names that risk.
+    It refuses to overwrite what was changed outside the folder or belongs to another owner, and to prune
+    all of an owner's entries. The refusal says what --accept needs.
 
     With several clusters, it applies and watches in one after the other, and stops at the first that fails.
     """
@@ -89,7 +89,7 @@ def _apply(progress: Progress, folder: Folder, form: str, options: dict[str, Any
         plan = folder.plan(api, options["since"])
     report(*plan_lines(plan))
     accepted = [*options["accept"], *[Risk.BLIND] * (not options["watch"])]
-    if why := apply_error(plan["Warnings"], accepted, strict=options["strict"]):
+    if why := apply_error(plan["Warnings"], plan.get("Accept", ""), accepted, strict=options["strict"]):
         progress.document = {**plan, "Number": 0, "Watch": None}
         raise click.ClickException(why)
     request = {
@@ -114,10 +114,7 @@ def _apply(progress: Progress, folder: Folder, form: str, options: dict[str, Any
         report(f"Applied as change {number}. To undo it: weft config undo {number}{api.cluster_flag}")
     elif plan["Entries"]:
         report("No change: somebody else has just made it.")
-    # An apply that changes nothing checks the whole folder, so that a repeat cannot hide a silent proxy.
-    changed = [(entry["Kind"], entry["Name"]) for entry in plan["Entries"]]
-    loss = loss_by_entries(changed or (file.key for file in folder.files))
-    if unconfirmed := confirm_enforced(api, loss):
+    if unconfirmed := confirm_enforced(api):
         progress.document["Unconfirmed"] = unconfirmed
     if number and options["watch"]:
         report(f"The leader watches it for {options['watch']}, even if you stop this command.")
@@ -133,7 +130,7 @@ def _write_change(progress: Progress, folder: Folder, request: dict[str, Any], n
     api = progress.api
     progress.state = "unknown"
     try:
-        done: Applied = folder.send(api, "PUT", "apply", request, note)
+        done: Applied = folder.apply(api, request, note)
     except (ApiError, Unavailable) as error:
         if isinstance(error, ApiError) and error.status < 500:
             progress.state = "failed"

@@ -9,7 +9,7 @@ from weft.api_client.client import ApiClient
 from weft.kernel.escape import printable
 
 from ..client.api_options import api_options
-from ..client.impact import write_after_warning, yes_option
+from ..client.impact import warn_before_write, yes_option
 from ..options.basic import input_label, read_file_or_stdin
 from ..views.output import show, show_result, takes_format
 from ..views.progress import working
@@ -78,7 +78,9 @@ def set_config(
     settings = {"LeafCertTTL": leaf_ttl, "RootCertTTL": root_ttl, "CSRMaxPerSecond": csr_per_second}
     changes = {name: value for name, value in settings.items() if value is not None}
     if leaf_ttl:
-        write_after_warning(api, f"leaf-ttl/{leaf_ttl}", "PUT", CONFIGURATION, {"Config": changes}, yes=yes)
+        warned = warn_before_write(api, f"leaf-ttl/{leaf_ttl}", yes=yes)
+        api.call("PUT", CONFIGURATION, None, {"Config": changes})
+        api.print_warnings(but=warned)
     elif changes:
         api.write("PUT", CONFIGURATION, body={"Config": changes})
     _show_config(api, form)

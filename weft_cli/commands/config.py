@@ -8,14 +8,15 @@ from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, UsageError
 
+from ..client import writes
 from ..client.api_options import api_options
-from ..client.enforcement import confirm_enforced, enforced_option, loss_by_entries
+from ..client.enforcement import enforced_option
 from ..doctor.dead_ends import warn_of_dead_ends
 from ..folders.files import entry_key
 from ..options.aliases import flag_alias
 from ..options.basic import input_label, read_text_or_stdin
-from ..options.changes import cas_query, modify_index_option, note_option, note_query
-from ..views.output import prints_json, say, show, show_json, show_result, takes_format
+from ..options.changes import accept_option, cas_query, modify_index_option, note_option, note_query
+from ..views.output import UNCHANGED, prints_json, say, show, show_json, show_result, takes_format
 from . import config_check_upgrade, config_history
 
 ENTRY_BYTES_MAX = 256 * 1024  # the registry's limit
@@ -34,34 +35,47 @@ def command() -> None:
     help="Write only if the entry is still at --modify-index. Index 0 means that the entry must not exist.",
 )
 @modify_index_option
+@accept_option()
 @note_option
 @enforced_option
 @api_options
 @takes_format
-def write(api: ApiClient, form: str, files: tuple[str, ...], cas: bool, modify_index: int, note: str) -> None:
+def write(
+    api: ApiClient,
+    form: str,
+    files: tuple[str, ...],
+    cas: bool,
+    modify_index: int,
+    accept: tuple[str, ...],
+    note: str,
+) -> None:
     """Write config entries from files. Each FILE holds one entry in HCL or JSON; "-" is standard input.
 
     The command warns of a weakened guard, a setting without effect, and a route that leads nowhere.
+    It refuses to weaken a guard that somebody else has stored, unless --cas shows that you have read it.
     The files are written one by one; `weft apply` writes all or none.
     """
-    query = cas_query(cas, modify_index)
+    query = cas_query(cas, modify_index) | note_query(note) | {"gaps": "", "accept": accept}
     done = []
+    has_changed = False
     for file, entry in [(file, _read_entry(file)) for file in files]:  # parse all before the first write
         try:
-            written = api.write("PUT", "/v1/config", query | note_query(note) | {"gaps": ""}, entry)
+            written = writes.write(api, "PUT", "/v1/config", query, entry)
         except ApiError as refusal:
             raise click.ClickException(f"{input_label(file)}: {refusal.text or refusal}") from None
         kind, name = entry_key(entry)
         named = "/".join(filter(None, (kind, name)))
-        if not written:
+        if not written["Result"]:
             raise click.ClickException(f"{named} does not match modify index {modify_index}: read it again")
         done.append({"Kind": kind, "Name": name})
+        has_changed |= written["Changed"]
         if form != "json":
             say(f"Config entry written: {named}")
     if form == "json":
         show_result(form, done, "")
+    if not has_changed:
+        say(UNCHANGED, err=form == "json")
     warn_of_dead_ends(api, ((entry["Kind"], entry["Name"]) for entry in done))
-    confirm_enforced(api, loss_by_entries((entry["Kind"], entry["Name"]) for entry in done))
 
 
 def _read_entry(file: str) -> dict[str, Any]:
@@ -131,19 +145,34 @@ def _fetch_all_entries(api: ApiClient, query: dict[str, str]) -> list[dict[str, 
 @click.argument("name")
 @click.option("--cas", is_flag=True, help="Delete only if the entry is still at --modify-index.")
 @modify_index_option
+@accept_option()
 @note_option
 @enforced_option
 @api_options
 @takes_format
-def delete(api: ApiClient, form: str, kind: str, name: str, cas: bool, modify_index: int, note: str) -> None:
+def delete(
+    api: ApiClient,
+    form: str,
+    kind: str,
+    name: str,
+    cas: bool,
+    modify_index: int,
+    accept: tuple[str, ...],
+    note: str,
+) -> None:
     """Delete the entry NAME of a KIND, such as service-router."""
-    query = cas_query(cas, modify_index)
-    _fetch_entry(api, kind, name)
-    deleted = api.write("DELETE", f"/v1/config/{kind}/{name}", query | note_query(note))
-    if deleted is False:
+    query = cas_query(cas, modify_index) | note_query(note) | {"accept": accept}
+    is_stored = True
+    try:
+        _fetch_entry(api, kind, name)
+    except click.ClickException:
+        if not writes.was_deleted(api, kind, name):
+            raise
+        is_stored = False
+    if is_stored and writes.write(api, "DELETE", f"/v1/config/{kind}/{name}", query)["Result"] is False:
         raise click.ClickException(f"{kind}/{name} does not match modify index {modify_index}: read it again")
-    show_result(form, {"Kind": kind, "Name": name}, f"Config entry deleted: {kind}/{name}")
-    confirm_enforced(api, loss_by_entries([(kind, name)]))
+    document = {"Kind": kind, "Name": name}
+    writes.show_write(form, document, f"Config entry deleted: {kind}/{name}", has_changed=is_stored)
 
 
 def _fetch_entry(api: ApiClient, kind: str, name: str) -> Any:

@@ -4,13 +4,13 @@ from pathlib import Path
 
 import click
 
-from weft.answers.config import Change, Undone
+from weft.answers.config import Undone
 from weft.api_client.client import ApiClient
-from weft.kernel.errors import WeftError
 from weft.protocol.change_limits import KEY_KEPT_DAYS
 
 from ..client.api_options import api_options
-from ..client.enforcement import Loss, confirm_enforced, enforced_option, loss_by_entries
+from ..client.enforcement import enforced_option
+from ..client.writes import write
 from ..folders.files import write_folder
 from ..options.changes import force_option, note_option, note_query
 from ..views.changes import HISTORY_COLUMNS, change_lines, format_entry_count, history_row, name_of
@@ -64,25 +64,15 @@ def undo(api: ApiClient, form: str, number: int, force: bool, note: str) -> None
 
     The command refuses if that would overwrite a later change.
     """
-    done: Undone = api.write("PUT", f"/v1/mesh/undo/{number}", note_query(note), {"Force": force})
+    done: Undone = write(api, "PUT", f"/v1/mesh/undo/{number}", note_query(note), {"Force": force})["Result"]
     if done["Number"]:
         show_result(form, done, f"Change {number} is undone by change {done['Number']}.")
-        confirm_enforced(api, _loss_by_change(api, done["Number"]))
     elif not done["Kept"]:
         show_result(form, done, f"No change: the entries are as they were before change {number}.")
-        confirm_enforced(api, _loss_by_change(api, number))  # this may be a retry after a warning
     if kept := ", ".join(map(name_of, done["Kept"])):
         raise click.ClickException(
             f"failed to restore {kept}: old keys are kept for at most {KEY_KEPT_DAYS} days; write it again"
         )
-
-
-def _loss_by_change(api: ApiClient, number: int) -> Loss:
-    try:
-        change: Change = api.get(f"/v1/mesh/change/{number}")
-    except WeftError:
-        return Loss(["*"])
-    return loss_by_entries((entry["Kind"], entry["Name"]) for entry in change["Entries"])
 
 
 @click.command()

@@ -4,23 +4,28 @@ import click
 
 from weft.kernel.errors import EnvironmentProblem
 
+from ..options.changes import accept_option
 from ..units import application, proxies, records, redirects, systemd
 from ..views.output import report, takes_format
-from . import enable_maintenance
+from . import enable_callers, enable_maintenance
 
 
 @click.command()
 @click.argument("service", metavar="NAME")
 @click.option("--id", "instance_id", default="", metavar="ID", help="Remove only this instance of NAME.")
+@accept_option()
 @takes_format
-def command(service: str, instance_id: str, form: str) -> None:
+def command(service: str, instance_id: str, accept: tuple[str, ...], form: str) -> None:
     """Remove the local service NAME from the mesh, without failing a request. Its program keeps running.
+
+    It refuses to remove the last instance of a service that was called in the last ten minutes.
 
     Without an agent or servers, the command still stops and removes the sidecar. It then exits 1, because the
     catalog may list the instance.
     """
     systemd.require()
     chosen = records.of_service(service, instance_id)
+    enable_callers.check_removal(chosen, accept)
     doubts = [doubt for record in chosen if (doubt := _disable(record))]
     if chosen:
         result = f"Disabled: {instance_id or service}"

@@ -19,6 +19,7 @@ from weft.kernel.errors import EnvironmentProblem, Unavailable, UsageError, Weft
 from ..client.api_options import lazy_api_options, reject_cluster_flag
 from ..client.permissions import may_run
 from ..options.basic import GroupedCommand, parse_unit_name, require_single_word
+from ..options.changes import accept_option
 from ..options.checks import check_options, meta_option, ports_option, public_port_option
 from ..options.discovery import discovery_address, discovery_options
 from ..options.instance import build_checks, build_instance, parse_upstream
@@ -28,7 +29,7 @@ from ..units import application, proxies, records, service_token, systemd
 from ..units.settings_files import parse_env_file, with_variables
 from ..units.state import state_of
 from ..views.output import report, say, takes_format
-from . import enable_maintenance, enable_proxy, sidecar
+from . import enable_callers, enable_maintenance, enable_proxy, sidecar
 from .join import require_member
 
 if TYPE_CHECKING:
@@ -78,6 +79,7 @@ orders listens on port 9001 and calls billing at 127.0.0.1:9002:
 @public_port_option
 @discovery_options
 @metrics_options
+@accept_option()
 @lazy_api_options
 @takes_format
 def command(
@@ -85,6 +87,7 @@ def command(
     upstream: tuple[str, ...],
     unit: str | None,
     proxy: str | None,
+    accept: tuple[str, ...],
     connect: Callable[[], ApiClient],
     form: str,
     **params: Any,
@@ -102,7 +105,8 @@ def command(
     its unit are called NAME@ID.
 
     The command refuses if a --port listens beyond loopback now, unless --public-port names it or the registry
-    is `weft dev`. The unit itself starts in any case.
+    is `weft dev`. The unit itself starts in any case. It also refuses tags and metadata with which no route
+    leads to the last instance of a service that was called in the last ten minutes.
 
     --unit adds a drop-in to the program's unit. The command never starts or restarts that unit.
 
@@ -158,6 +162,8 @@ def command(
     choice = service_token.choose(api, service, stored, is_flag)
     as_service = api.with_token(choice.secret)
     try:
+        if record and not discovery:  # under mesh discovery, the program has labels of its own
+            enable_callers.check_labels(as_service, record, instance, accept)
         if not record and proxy:
             proxies.assign(key, proxy)
         elif not record:

@@ -31,7 +31,7 @@ def carried_over(old: Record | None, api: ApiClient, new: Instance) -> Iterator[
         yield
         return
     try:
-        source = _client(old) if has_moved else api.fresh_copy(TIMEOUT_S)
+        source = client_of(old) if has_moved else api.fresh_copy(TIMEOUT_S)
         reason = _operators_reason(source, old)
     except WeftError as error:
         problem = f"cannot tell whether {old.id} is in maintenance ({error})"
@@ -70,7 +70,7 @@ def deregister(record: Record, api: ApiClient | None = None) -> str:
     Returns why the catalog may still list it, or "".
     """
     try:
-        api = api or _client(record)
+        api = api or client_of(record)
         if _reasons(api, record):
             remove_instance(api, record.id)
     except WeftError as error:
@@ -103,7 +103,7 @@ def _address(record: Record) -> str:
     return record.registry or f"http://{ADDRESS_DEFAULT}"
 
 
-def _client(record: Record) -> ApiClient:
+def client_of(record: Record) -> ApiClient:
     token = systemd.read(systemd.sidecar_files(record.key)[1]).strip()
     api = ApiClient(_address(record), token, timeout_s=TIMEOUT_S).without_waiting()
     return local_secret.in_place_of_token(api, record.service)  # the stored token may have ended

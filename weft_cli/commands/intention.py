@@ -17,21 +17,23 @@ from weft.protocol.ports import ANY_PORT, is_port_name, split_port
 from ..client import name_completion
 from ..client.api_options import api_options
 from ..client.conditional import if_unchanged, repeat_if_changed
-from ..client.enforcement import Loss, confirm_enforced, enforced_option
+from ..client.enforcement import enforced_option
 from ..client.rows import intention_source
 from ..client.suggestions import warn_unknown_group, warn_unknown_services
+from ..client.writes import repeat, show_write, was_deleted, write
 from ..doctor.checks import check_audit_mode
 from ..options.aliases import command_alias
 from ..options.basic import description_option
-from ..options.changes import note_option, note_query
-from ..views.output import UNCHANGED, say, show, show_result, takes_format
+from ..options.changes import accept_option, note_option, note_query
+from ..views.output import say, show, show_result, takes_format
 from . import intention_learn
 from .acl_update import new_description
 from .intention_remaining import report_after_delete, report_after_deny
 
 EXACT = "/v1/connect/intentions/exact"
 MATCH = "/v1/connect/intentions/match"
-ENTRIES = "/v1/config/service-intentions"
+ENTRY_KIND = "service-intentions"
+ENTRIES = f"/v1/config/{ENTRY_KIND}"
 DENIED_EXIT_CODE = 2
 
 _port_option = click.option(
@@ -62,7 +64,8 @@ def command() -> None:
 @click.option("--allow", "action", flag_value="allow", default=True, help="Allow the calls.  [default]")
 @click.option("--deny", "action", flag_value="deny", help="Deny the calls.")
 @_port_option
-@click.option("--replace", is_flag=True, help="Replace an existing intention.")
+@click.option("--replace", is_flag=True, help="Replace an existing intention, even one that denies.")
+@accept_option()
 @description_option
 @note_option
 @enforced_option
@@ -75,6 +78,7 @@ def create(
     destination: str,
     action: str,
     replace: bool,
+    accept: tuple[str, ...],
     ports: tuple[str, ...],
     description: str,
     note: str,
@@ -84,45 +88,47 @@ def create(
     A SOURCE such as web@east is a service of the peer east, and "*@east" is all of them. Calls from a peer
     are denied until an intention names that peer. web@group:shops is web in each member of the sameness group
     shops.
+
+    A repeat changes nothing, and exits with 0. Without --replace, an allow never lifts a deny.
     """
     wanted = _build_rule(destination, action, ports)
 
-    def is_stored(old: Intention | None, rule: _Rule) -> bool:
-        return bool(old and old["Description"] == description and not old["Meta"] and _rule_of(old) == rule)
-
-    def read_and_write() -> tuple[Intention | None, _Rule]:
-        query = note_query(note)
+    def read_and_write() -> tuple[Intention | None, _Rule, bool]:
+        query: dict[str, Any] = note_query(note) | ({} if replace else {"keep-denies": ""})
         old = None
-        try:
+        with contextlib.suppress(Unavailable):  # the write below waits for a registry that is starting
             old = _find_intention(api, source, destination)
             query |= if_unchanged(old)
-        except Unavailable:  # the write below waits for a registry that is starting
-            if not replace:
-                raise
+        fields: Json = {"Description": description}
         if old and not replace:
-            raise click.ClickException(
-                f"an intention {source} => {destination} exists: add --replace, or use: weft intention update"
-            )
-        if is_stored(old, wanted):
-            return old, wanted
-        return old, _write_rule(api, source, destination, wanted, {"Description": description}, query)
+            fields = {"Description": description or old["Description"], "Meta": old["Meta"]}
+        has_fields = old and old["Description"] == fields["Description"] and not (replace and old["Meta"])
+        if old and has_fields and _rule_of(old) == wanted:
+            repeat(api, ENTRY_KIND, destination, source=source)
+            return old, wanted, False
+        may_lift = action == "allow" and not (replace or accept)
+        if may_lift and not (old and old["Action"] == "allow"):
+            query |= if_unchanged(None)
+        return old, *_write_rule(api, source, destination, wanted, fields, query | {"accept": accept})
 
-    old, rule = repeat_if_changed(read_and_write)
+    old, rule, has_changed = repeat_if_changed(read_and_write)
     old_rule = _rule_of(old) if old else _Rule()
     warn_unknown_services(api, source, destination, only_near=True)
     if group := split_source(source)[2]:
         warn_unknown_group(api, group)
     document = {**_source_fields(source), "DestinationName": destination, **rule}
     _warn_of_unchecked_ports(api, destination, ports)
-    show_result(form, document, f"Created: {source} => {destination} ({_format_action(rule)})")
-    if is_stored(old, rule):
-        say(UNCHANGED, err=form == "json")
+    show_write(
+        form,
+        document,
+        f"Created: {source} => {destination} ({_format_action(rule)})",
+        has_changed=has_changed,
+    )
     if old and _format_action(old_rule) != _format_action(rule):
         say(f"note: the replaced intention's action was: {_format_action(old_rule)}", err=True)
-    if old and old["Description"] and not description:
+    if old and old["Description"] and replace and not description:
         say(f"warning: this removed the description {old['Description']!r}", err=True)
     _warn_of_lost_permissions(old_rule, rule)
-    _confirm_unless_allowed(api, source, destination, rule)
     if action == "deny":
         report_after_deny(api, source, destination, ports)
 
@@ -133,6 +139,7 @@ def create(
 @click.option("--allow", is_flag=True, help="Allow the calls.")
 @click.option("--deny", is_flag=True, help="Deny the calls.")
 @_port_option
+@accept_option()
 @new_description
 @note_option
 @enforced_option
@@ -145,6 +152,7 @@ def update(
     destination: str,
     allow: bool,
     deny: bool,
+    accept: tuple[str, ...],
     ports: tuple[str, ...],
     description: str | None,
     note: str,
@@ -164,7 +172,8 @@ def update(
     old_rule = _rule_of(old)
     if allow or deny:
         rule = _build_rule(destination, "allow" if allow else "deny", ports)
-        rule = _write_rule(api, source, destination, rule, kept, note_query(note) | if_unchanged(old))
+        query = {**note_query(note), **if_unchanged(old), "accept": accept}
+        rule, _ = _write_rule(api, source, destination, rule, kept, query)
     else:
         old_rule = rule = _update_description(api, old, description, note)
     _warn_of_unchecked_ports(api, destination, ports)
@@ -172,20 +181,8 @@ def update(
     document = {**_source_fields(source), "DestinationName": destination, **rule, **kept}
     show_result(form, document, f"Updated: {source} => {destination} ({_format_action(rule)}{was})")
     _warn_of_lost_permissions(old_rule, rule)
-    if allow or deny:
-        _confirm_unless_allowed(api, source, destination, rule)
     if deny:
         report_after_deny(api, source, destination, ports)
-
-
-def _confirm_unless_allowed(api: ApiClient, source: str, destination: str, rule: _Rule) -> None:
-    if rule.get("Action") == "allow":
-        return
-    confirm_enforced(api, _loss_at(destination))
-
-
-def _loss_at(destination: str) -> Loss:
-    return Loss([destination.rpartition("/")[2]])  # Consul's spelling is default/NAME
 
 
 def _update_description(api: ApiClient, row: Intention, description: str, note: str) -> _Rule:
@@ -222,13 +219,15 @@ def _build_rule(destination: str, action: str, ports: tuple[str, ...]) -> _Rule:
 
 
 def _write_rule(
-    api: ApiClient, source: str, destination: str, rule: _Rule, fields: Json, query: dict[str, str]
-) -> _Rule:
-    """Writes an intention, and returns its rule as stored. The server works out that of a port's deny."""
-    api.write("PUT", EXACT, {"source": source, "destination": destination} | query, {**rule, **fields})
-    if "Ports" not in rule:
-        return rule
-    return _rule_of(_require_intention(api, source, destination, consistent=""))
+    api: ApiClient, source: str, destination: str, rule: _Rule, fields: Json, query: dict[str, Any]
+) -> tuple[_Rule, bool]:
+    """Writes an intention. Returns its rule as stored, and whether anything has changed."""
+    done = write(
+        api, "PUT", EXACT, {"source": source, "destination": destination} | query, {**rule, **fields}
+    )
+    if "Ports" in rule:  # the server works out the rule of a port's deny
+        rule = _rule_of(_require_intention(api, source, destination, consistent=""))
+    return rule, done["Changed"]
 
 
 def _warn_of_lost_permissions(old: _Rule, rule: _Rule) -> None:
@@ -253,13 +252,15 @@ def _warn_of_unchecked_ports(api: ApiClient, service: str, ports: tuple[str, ...
 @takes_format
 def delete(api: ApiClient, form: str, source: str, destination: str, note: str) -> None:
     """Delete the intention from SOURCE to DESTINATION."""
-    old = _require_intention(api, source, destination)
-    pair = {"source": source, "destination": destination}
-    api.write("DELETE", EXACT, pair | note_query(note) | if_unchanged(old))
+    old = _find_intention(api, source, destination)
+    if old:
+        pair = {"source": source, "destination": destination}
+        write(api, "DELETE", EXACT, pair | note_query(note) | if_unchanged(old))
+    elif not was_deleted(api, ENTRY_KIND, destination, source=source):
+        raise _missing_error(source, destination)
     document = {**_source_fields(source), "DestinationName": destination}
-    show_result(form, document, f"Deleted: {source} => {destination}")
-    if old["Action"] != "deny":
-        confirm_enforced(api, _loss_at(destination))
+    show_write(form, document, f"Deleted: {source} => {destination}", has_changed=bool(old))
+    if not old or old["Action"] != "deny":
         report_after_delete(api, source, destination)
 
 
@@ -397,8 +398,12 @@ def _table_row(row: Intention) -> tuple[object, ...]:
 def _require_intention(api: ApiClient, source: str, destination: str, **query: str) -> Intention:
     row = _find_intention(api, source, destination, **query)
     if row is None:
-        raise click.ClickException(f"no intention {source} => {destination}; see: weft intention list")
+        raise _missing_error(source, destination)
     return row
+
+
+def _missing_error(source: str, destination: str) -> click.ClickException:
+    return click.ClickException(f"no intention {source} => {destination}; see: weft intention list")
 
 
 def _find_intention(api: ApiClient, source: str, destination: str, **query: str) -> Intention | None:

@@ -5,6 +5,7 @@ from shlex import quote
 
 import click
 
+from weft.answers import Json
 from weft.answers.intentions import Intention, LearnedIntentions, Pair
 from weft.api_client.client import ApiClient, TooOld
 
@@ -13,6 +14,7 @@ from ..client.api_options import api_options
 from ..client.conditional import if_unchanged
 from ..client.rows import intention_source
 from ..client.suggestions import warn_unknown_services
+from ..client.writes import show_write
 from ..folders.files import EntryFile, add_callers, entry_key, write_folder
 from ..options.changes import force_option, note_option, note_query
 from ..views.changes import section
@@ -32,6 +34,7 @@ def audit(api: ApiClient, form: str, service: str, note: str) -> None:
     """
     entry = {"Kind": "default-intention", "Name": service, "Action": "audit"}
     # The write comes before any read, because only a write waits for a registry that is starting.
+    old: Json = {}
     if not api.write("PUT", "/v1/config", if_unchanged(None) | note_query(note), entry):
         old = api.get(f"/v1/config/default-intention/{service}", consistent="")
         if not api.write("PUT", "/v1/config", if_unchanged(old) | note_query(note), old | entry):
@@ -40,7 +43,8 @@ def audit(api: ApiClient, form: str, service: str, note: str) -> None:
             )
     warn_unknown_services(api, service, only_near=True)
     calls = "Calls" if service == "*" else f"Calls to {service}"
-    show_result(form, entry, f"{calls} without an intention now pass. To list them: weft intention learn")
+    line = f"{calls} without an intention now pass. To list them: weft intention learn"
+    show_write(form, entry, line, has_changed=old.get("Action") != "audit")
     rows: list[Intention] = api.get("/v1/connect/intentions/match", by="destination", name=service)[service]
     for row in rows:
         if intention_source(row) == "*":

@@ -34,7 +34,7 @@ def report_after_deny(api: ApiClient, source: str, destination: str, ports: Sequ
         caller = "CALLER" if group else shlex.quote(source)
         raise click.ClickException(
             f"the deny is stored, but {remaining}, because a more exact intention outranks it; "
-            f"for each, run: weft intention create --deny --replace {caller} NAME"
+            f"for each, run: weft intention create --deny {caller} NAME"
         )
 
 
@@ -48,9 +48,7 @@ def report_after_delete(api: ApiClient, source: str, destination: str) -> None:
     if remaining:
         is_exact = "*" not in (split_source(source)[0], destination)
         pair = shlex.join((source, destination)) if is_exact else "SOURCE DESTINATION"
-        say(
-            f"warning: {remaining}; to end that, run: weft intention create --deny --replace {pair}", err=True
-        )
+        say(f"warning: {remaining}; to end that, run: weft intention create --deny {pair}", err=True)
 
 
 def _fetch_remaining(api: ApiClient, source: str, destination: str, ports: Sequence[str]) -> str:

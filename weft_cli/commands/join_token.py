@@ -9,6 +9,7 @@ from weft.api_client.client import ApiClient, TooOld
 from weft.kernel.errors import WeftError
 
 from ..client.api_options import api_options
+from ..client.writes import show_write, was_deleted
 from ..options.basic import description_option
 from ..options.machine_list import gateway_option, parse_entries
 from ..views.output import say, show, show_result, takes_format
@@ -139,9 +140,10 @@ def delete(api: ApiClient, form: str, token_id: str) -> None:
     """
     rows: list[JoinToken] = api.get("/v1/join-tokens", consistent="")
     api.call("DELETE", f"/v1/join-token/{token_id}")
-    if all(row["ID"] != token_id for row in rows):
+    was_stored = any(row["ID"] == token_id for row in rows)
+    if not (was_stored or was_deleted(api, "join-token", token_id)):
         raise click.ClickException(f"there was no join token {token_id}; see: weft join-token list")
-    show_result(form, {"ID": token_id}, f"Deleted: join token {token_id}")
+    show_write(form, {"ID": token_id}, f"Deleted: join token {token_id}", has_changed=was_stored)
 
 
 def _has_joined(api: ApiClient, node: str) -> bool:

@@ -16,9 +16,10 @@ from weft.kernel.files import atomic_write, read_bounded
 from weft.protocol.node_names import find_node
 
 from ..client.api_options import api_options, reject_cluster_flag
-from ..client.enforcement import Loss, confirm_enforced, enforced_option
+from ..client.enforcement import enforced_option
+from ..client.writes import write
 from ..options.machine_list import gateway_option, parse_entries
-from ..views.output import report, say, show, show_result, takes_format
+from ..views.output import report, show, show_result, takes_format
 
 EPILOG = """
 \b
@@ -86,19 +87,20 @@ def remove(
     """Take services or gateways off the list of NODE, and revoke their instances there.
 
     Their open calls fail, so run `weft disable` on NODE first unless you distrust it. Their local secrets end
-    for good. The command needs `acl = "write"`. If nothing differs, it prints the line `unchanged`. It exits
-    with 1 if an instance has a token with which it registers again.
+    for good. The command needs `acl = "write"`. A repeat prints the line `unchanged`. It exits with 1 if a
+    name was not on the list lately, or if an instance has a token with which it registers again.
     """
     change = _change(api, form, node, {"Remove": _require_entries(services, gateways)})
-    if not change["Changed"]:
-        say(f"the list of {node} had none of these; it has: {_listed(change)}", err=True)
     if tokens := change["WorkingTokens"]:
         commands = "; ".join(f"weft acl token delete --revoke-credentials {token}" for token in tokens)
         raise click.ClickException(
             f"the list has changed, but these instances have a token of their own, and register again; to "
             f"end them, and all else that the token has obtained: {commands}"
         )
-    confirm_enforced(api, Loss(revocations=True, tokens=True))  # also if unchanged: a repeat asks again
+    if unknown := change.get("Unknown"):
+        raise click.ClickException(
+            f"the list of {node} lacks {', '.join(unknown)}; it has: {_listed(change)}"
+        )
 
 
 @command.command()
@@ -168,7 +170,7 @@ def _require_entries(services: Sequence[str], gateways: Sequence[str]) -> list[s
 
 
 def _change(api: ApiClient, form: str, node: str, body: dict[str, list[str]]) -> MachineChange:
-    change: MachineChange = api.write("PUT", f"/v1/operator/machine/{node}", None, body)
+    change: MachineChange = write(api, "PUT", f"/v1/operator/machine/{node}", None, body)["Result"]
     lines = [f"Revoked: {key}" for key in change["Revoked"]]
     lines.append(f"{change['Node']} may run: {_listed(change)}")
     report(*lines, has_changed=change["Changed"], form=form, facts=change)

@@ -10,7 +10,6 @@ from weft.api_client.client import ApiClient
 from weft.kernel.errors import UsageError
 
 from ..client.api_options import api_options
-from ..migrate.apply import accepts_wider
 from ..migrate.consul import connect, consul_options
 from ..migrate.registries import Registry
 from ..options.basic import seconds_between
@@ -27,7 +26,7 @@ WIDER = (
 @consul_options
 @click.option("--apply", is_flag=True, help="Run the bridge until SIGTERM or Ctrl-C, or carry out --remove.")
 @click.option("--remove", is_flag=True, help="Take a stopped bridge out of both registries.")
-@accepts_wider
+@click.option("--accept", type=click.Choice(["bridge"]), help="Accept the wider access that a bridge gives.")
 @click.option(
     "--consul-proxy",
     default=CONSUL_PROXY,
@@ -75,10 +74,10 @@ def bridge(api: ApiClient, apply: bool, remove: bool, **params: Any) -> int:
         *(f"  {difference}" for difference in (*WIDER, *reconciler.access_differences())),
     )
     if not apply:
-        say("Run the bridge with --apply --accept-wider-access.")
+        say("Run the bridge with --apply --accept bridge.")
         return 0
-    if not params["accept_wider_access"]:
-        raise UsageError("nothing was written: the bridge widens access, which needs --accept-wider-access")
+    if not params["accept"]:
+        raise UsageError("nothing was written: the bridge widens access, which needs --accept bridge")
     proxy_command = _parse_proxy_command(params["consul_proxy"])
     process = BridgeProcess(reconciler, proxy_command, params["consul_ca_file"])
     asyncio.run(process.run(params["interval"]))

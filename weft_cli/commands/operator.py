@@ -11,7 +11,8 @@ from weft.kernel.codes import Code
 from weft.protocol.node_names import find_node
 
 from ..client.api_options import api_options
-from ..client.enforcement import Loss, confirm_enforced, enforced_option
+from ..client.enforcement import enforced_option
+from ..client.writes import show_write, was_deleted, write
 from ..views.output import say, show, show_result, takes_format
 from .rotate import rotate_key, rotate_management_token
 
@@ -183,11 +184,11 @@ def remove_agent(api: ApiClient, form: str, node: str) -> None:
     """
     joined: list[JoinedAgent] = api.get("/v1/operator/agents", consistent="")
     node = find_node(node, {row["Node"] for row in joined})
-    api.call("DELETE", f"/v1/operator/agent/{node}")
-    if all(row["Node"] != node for row in joined):
+    write(api, "DELETE", f"/v1/operator/agent/{node}")
+    was_joined = any(row["Node"] == node for row in joined)
+    if not (was_joined or was_deleted(api, "agent", node)):
         raise click.ClickException(f"no agent had joined as {node}; see: weft operator agents")
-    show_result(form, {"Node": node}, f"Removed: {node}")
-    confirm_enforced(api, Loss(revocations=True))
+    show_write(form, {"Node": node}, f"Removed: {node}", has_changed=was_joined)
 
 
 @command.group()

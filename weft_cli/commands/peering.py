@@ -14,18 +14,16 @@ from weft.kernel.files import read_text
 
 from ..client.api_options import api_options
 from ..client.conditional import if_unchanged
-from ..client.enforcement import Loss, confirm_enforced, enforced_option
-from ..client.impact import write_after_warning, yes_option
+from ..client.enforcement import enforced_option
+from ..client.impact import warn_before_write, yes_option
+from ..client.writes import show_write, was_deleted, write
 from ..options.aliases import command_alias
+from ..options.changes import accept_option
 from ..views.output import say, show, show_result, takes_format, warn_if_acl_filtered
 from ..views.progress import working
 
 ACTIVE_WAIT_S = 30.0  # how long `accept` waits for the first sync, which takes seconds in a large cluster
 NAMES_SHOWN_MAX = 20  # the most names in one list of the text output; `--format json` shows all
-
-_inherit_option = click.option(
-    "--inherit", is_flag=True, help="Apply the intentions and config entries of a deleted peer of this name."
-)
 
 
 @click.group()
@@ -50,10 +48,12 @@ def command() -> None:
 @click.option(
     "--ttl", default="24h", show_default=True, metavar="DURATION", help="Lifetime of the token, 1s to 720h."
 )
-@_inherit_option
+@accept_option()
 @api_options
 @takes_format
-def invite(api: ApiClient, form: str, name: str, addresses: tuple[str, ...], ttl: str, inherit: bool) -> None:
+def invite(
+    api: ApiClient, form: str, name: str, addresses: tuple[str, ...], ttl: str, accept: tuple[str, ...]
+) -> None:
     """Print a token for the cluster that we will call NAME.
 
     \b
@@ -62,7 +62,7 @@ def invite(api: ApiClient, form: str, name: str, addresses: tuple[str, ...], ttl
     The token is a secret, and works once. A new token voids an unused one and leaves a running peering alone.
     """
     body = {"PeerName": name, "ServerExternalAddresses": addresses, "ExpirationTTL": ttl}
-    response: PeeringToken = api.call("POST", "/v1/peering/token", _inherit_query(inherit), body)
+    response: PeeringToken = api.call("POST", "/v1/peering/token", {"accept": accept}, body)
     _print_warnings(response)
     show_result(form, response, response["PeeringToken"])
     if form != "json":
@@ -80,11 +80,17 @@ def invite(api: ApiClient, form: str, name: str, addresses: tuple[str, ...], ttl
     help="Dial this address instead of those in the token. May be repeated.",
 )
 @click.option("--yes", is_flag=True, help="On a terminal, do not ask before existing exports take effect.")
-@_inherit_option
+@accept_option()
 @api_options
 @takes_format
 def accept(
-    api: ApiClient, form: str, file: str, name: str, addresses: tuple[str, ...], yes: bool, inherit: bool
+    api: ApiClient,
+    form: str,
+    file: str,
+    name: str,
+    addresses: tuple[str, ...],
+    yes: bool,
+    accept: tuple[str, ...],
 ) -> None:
     """Join the cluster that made the token in FILE, and wait for the first sync.
 
@@ -99,21 +105,17 @@ def accept(
         "ServerExternalAddresses": addresses,
     }
     try:
-        checked = api.call("POST", "/v1/peering/establish", {"dry-run": ""} | _inherit_query(inherit), body)
+        checked = api.call("POST", "/v1/peering/establish", {"dry-run": "", "accept": accept}, body)
     except ApiError as error:
         if not name and error.has_code(Code.INVALID_PEER_NAME):
             raise click.ClickException(f"{error.text} with --name") from None
         raise
     if _print_warnings(checked) and not yes and sys.stdin.isatty():
         click.confirm("Join anyway?", abort=True, err=True)
-    api.call("POST", "/v1/peering/establish", _inherit_query(inherit), body)
+    api.call("POST", "/v1/peering/establish", {"accept": accept}, body)
     row = _await_active(api, str(body["PeerName"]))
     count = len(row["StreamStatus"]["ImportedServices"])
     show_result(form, row, f"Peered with {row['Name']}. Imported services: {count}.")
-
-
-def _inherit_query(inherit: bool) -> dict[str, str]:
-    return {"inherit": "true"} if inherit else {}
 
 
 def _file_label(file: str) -> str:
@@ -273,7 +275,13 @@ def delete(api: ApiClient, form: str, name: str, yes: bool) -> None:
     Calls in both directions fail from then on. Config entries and intentions that name the peer stay.
     The command first says what it cuts off, and which credentials keep working.
     """
-    query = if_unchanged(_fetch_peering(api, name))
-    write_after_warning(api, f"peering/{name}", "DELETE", f"/v1/peering/{name}", yes=yes, query=query)
-    show_result(form, {"Name": name}, f"Deleted: peering {name}")
-    confirm_enforced(api, Loss(["*"], tokens=True))
+    try:
+        query = if_unchanged(_fetch_peering(api, name))
+    except click.ClickException:
+        if not was_deleted(api, "peering", name):
+            raise
+        query = {}
+    if query:
+        warned = warn_before_write(api, f"peering/{name}", yes=yes)
+        write(api, "DELETE", f"/v1/peering/{name}", query, warned=warned)
+    show_write(form, {"Name": name}, f"Deleted: peering {name}", has_changed=bool(query))

@@ -48,7 +48,9 @@ def command(
         hint = f"With --since {plan['Since']}, `weft apply` refuses if somebody changes these entries first."
         if form != "json":
             say(*plan_lines(plan), *([hint] if plan["Entries"] and len(clients) == 1 else []))
-        if why := apply_error(plan["Warnings"], options["accept"], strict=options["strict"]):
+        if why := apply_error(
+            plan["Warnings"], plan.get("Accept", ""), options["accept"], strict=options["strict"]
+        ):
             raise click.ClickException(why)
         progress.state, progress.exit_code = (
             ("planned", CHANGES_EXIT_CODE) if plan["Entries"] else ("unchanged", 0)

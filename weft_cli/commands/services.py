@@ -1,7 +1,9 @@
 """`weft services`: registers, deregisters and lists this node's services."""
 
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from urllib.parse import urlencode
 
 import click
 import orjson
@@ -17,13 +19,14 @@ from weft.protocol.machines import GATEWAY_KINDS, gateway_entry
 from ..client import name_completion
 from ..client.api_options import api_options
 from ..client.enforcement import (
-    Loss,
-    confirm_enforced,
+    ask_once,
+    deregistration_query,
     enforced_option,
-    loss_by_deregistration,
+    expect,
     may_proxy_run,
     warn_remaining,
 )
+from ..client.writes import show_write
 from ..options.basic import GroupedCommand
 from ..options.checks import (
     GRPC_PORT,
@@ -120,7 +123,8 @@ def register(
         if done:
             lines = (f"Registered: {result.get('Service') or 'check ' + result['Check']}" for result in done)
             show_result(form, done if done[1:] else done[0], *lines)
-    confirm_enforced(holder, Loss(revocations=revokes))
+    if revokes:
+        expect(holder, "revocations")
 
 
 def _client_for(api: ApiClient, kind: str, body: Body) -> ApiClient:
@@ -228,12 +232,24 @@ def deregister(api: ApiClient, form: str, service_id: str) -> None:
     """Remove the instance SERVICE_ID and its sidecar; its certificates are revoked."""
     api = local_secret.for_instance(api, service_id)
     warning = _supervisor_warning(api, service_id)
-    loss = loss_by_deregistration(api, service_id)
-    api.call("PUT", f"/v1/agent/service/deregister/{service_id}")
-    show_result(form, {"ID": service_id}, f"Deregistered: {service_id}")
+    query = deregistration_query(api, service_id)
+    has_changed = True
+    try:
+        api.call("PUT", f"/v1/agent/service/deregister/{service_id}")
+    except ApiError as refusal:
+        if not (refusal.status == 404 and _was_deregistered(api, service_id)):
+            raise
+        has_changed = False
+    show_write(form, {"ID": service_id}, f"Deregistered: {service_id}", has_changed=has_changed)
     if warning:
         warn_remaining(api, warning)
-    confirm_enforced(api, loss)
+    expect(api, query)
+
+
+def _was_deregistered(api: ApiClient, service_id: str) -> bool:
+    with suppress(WeftError):
+        return bool(ask_once(api, urlencode({"deregistered": service_id})).get("IsDeleted"))
+    return False
 
 
 def _supervisor_warning(api: ApiClient, service_id: str) -> str:

@@ -17,6 +17,9 @@ from weft.kernel.files import atomic_write
 from weft.kernel.timestamps import rfc3339
 
 from ..client.api_options import api_options
+from ..client.enforcement import enforced_option
+from ..client.writes import write
+from ..options.changes import accept_option
 from ..views.output import say, show, show_result, takes_format
 from ..views.progress import working
 
@@ -75,34 +78,31 @@ def save(api: ApiClient, form: str, file: Path, stale: bool) -> None:
     help="Restore even if FILE comes from another cluster and this cluster is in use. The snapshot "
     "replaces the trust domain, tokens, agents and services.",
 )
-@click.option(
-    "--accept-widening",
-    is_flag=True,
-    help="Restore even if that widens intentions, exports, policies or logins.",
-)
+@accept_option()
 @click.option(
     "--revive-secrets",
     is_flag=True,
-    help="Bring back all tokens, credentials, join tokens and agents that were revoked after the snapshot.",
+    help="Bring back all tokens, credentials, join tokens and agents that were revoked after the snapshot. "
+    "The command first lists them.",
 )
+@enforced_option
 @api_options
 @takes_format
 @working("Restoring the snapshot")
-def restore(api: ApiClient, form: str, file: Path, **consents: bool) -> None:
+def restore(api: ApiClient, form: str, file: Path, accept: tuple[str, ...], **consents: bool) -> None:
     """Replace the cluster's state with the snapshot in FILE.
 
     All changes since the snapshot are undone, and a server keeps the replaced state as a file. Revoked
-    secrets stay revoked, your own token stays, and the servers refuse a snapshot that would widen access.
-    New servers know of no revocation or denial. The servers need the operator key (--ca-key-file or
-    WEFT_CA_KEY) of the cluster that saved it.
+    secrets stay revoked, your own token stays, and the servers refuse a snapshot that would widen access
+    or end an instance, until --accept has the id of that refusal. New servers know of no revocation or
+    denial. The servers need the operator key (--ca-key-file or WEFT_CA_KEY) of the cluster that saved it.
     """
     query = {"report": "", **{name.replace("_", "-"): "" for name, is_given in consents.items() if is_given}}
     with _open_snapshot(file) as content:
         archive = content.read()
     api = api.fresh_copy(TRANSFER_TIMEOUT_S)
-    report: Restored | None = api.call("PUT", PATH, query, raw=archive)
+    report: Restored | None = write(api, "PUT", PATH, {**query, "accept": accept}, raw=archive)["Result"]
     show_result(form, {"File": str(file), **(report or {})}, f"Restored: {file}", *_describe_way_back(report))
-    api.print_warnings()
     for line in _describe_access(report):
         say(line, err=True)
 
@@ -112,8 +112,6 @@ def _describe_way_back(report: Restored | None) -> Iterator[str]:
         flag = "--revive-secrets" if report["Known"] else "--replace-cluster"
         yield f"The replaced state is saved on the server {report['Server']}. To return to it, run there:"
         yield f"  weft snapshot restore {shlex.quote(copy)} {flag}"
-        if report["Known"]:
-            yield "If that brings back access, such as a newer allow, it also needs --accept-widening."
 
 
 def _describe_access(report: Restored | None) -> Iterator[str]:
@@ -126,9 +124,6 @@ def _describe_access(report: Restored | None) -> Iterator[str]:
         )
     if not report:
         return
-    if widenings := report.get("Widened"):
-        yield "access that the restore has widened:"
-        yield from (f"  {widening}" for widening in widenings)
     if report["Revived"]:
         yield "revoked secrets that work again:"
         yield from map(_describe_secret, report["Revived"])

@@ -1,14 +1,15 @@
 """Plans a folder, at the registry or without one, and names the file and line of each finding."""
 
 import gzip
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
 import orjson
 
 from weft.answers import Json
-from weft.answers.config import Finding, Plan, PlanError, RuleCalls
+from weft.answers.config import Applied, Finding, Plan, PlanError, RuleCalls
 from weft.api_client.client import ApiClient, ApiError
 from weft.formats.hcl_lines import find_line
 from weft.kernel.codes import Code
@@ -16,6 +17,7 @@ from weft.kernel.errors import UsageError
 from weft.kernel.escape import printable
 from weft.protocol.change_limits import PROBLEMS_MAX
 
+from ..client.writes import write
 from ..views.changes import format_entry_count, format_finding
 from ..views.output import say, show_json
 from ..views.progress import working
@@ -61,7 +63,7 @@ class Folder:
 
     def plan(self, api: ApiClient, since: int | None = None) -> Plan:
         with working(f"Planning {format_entry_count(len(self.files))}"):
-            plan: Plan = self.send(api, "POST", "plan", {"Since": since})
+            plan: Plan = self._send(partial(api.call, "POST", "/v1/mesh/plan"), {"Since": since})
         if not plan["Errors"]:
             plan["Warnings"] += cluster_name_warnings(api, self.files)
         return self._add_locations(plan, prints_json=False)
@@ -72,14 +74,19 @@ class Folder:
 
         return self._add_locations(validate_offline([file.body for file in self.files]))
 
-    def send(self, api: ApiClient, method: str, what: str, options: Json, note: str = "") -> Any:
+    def apply(self, api: ApiClient, options: Json, note: str) -> Applied:
+        send = partial(write, api, "PUT", "/v1/mesh/apply", is_quiet=True)
+        done: Applied = self._send(send, options, note)["Result"]
+        return done
+
+    def _send(self, send: Callable[..., Any], options: Json, note: str = "") -> Any:
         entries = b",".join(file.body for file in self.files)
         body = gzip.compress(b'{"Entries":[%s],%s' % (entries, orjson.dumps(self._options | options)[1:]), 6)
         if len(body) > PACKED_BYTES_MAX:
             raise UsageError(f"{self._path} is over {PACKED_BYTES_MAX:,} bytes when compressed; split it")
         query = {"unmatched": ""} | ({"note": note} if note else {})
         try:
-            return api.call(method, f"/v1/mesh/{what}", query, raw=body)
+            return send(query, raw=body)
         except ApiError as refusal:
             others = (file.path for file in self.files if file.key[1] == refusal.coded.facts.get("name"))
             if refusal.has_code(Code.PERMISSION_DENIED) and (path := next(others, None)):

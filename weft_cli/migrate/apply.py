@@ -10,8 +10,10 @@ from click.decorators import FC
 
 from weft.kernel.errors import EnvironmentProblem, UsageError
 from weft.kernel.files import write_private
+from weft.protocol.overrides import describe_refusal, override_id
 
 from ..client.api_options import lazy_api_options
+from ..options.changes import accept_option
 from ..views.output import say, show_json, takes_format
 from .registries import Registry
 from .report import build_report, show_check, show_plan
@@ -21,9 +23,8 @@ if TYPE_CHECKING:
 
     from ..translators.plan import Key, Plan, Target
 
-accepts_wider = click.option(
-    "--accept-wider-access", is_flag=True, help="Continue even if the plan widens access."
-)
+
+DATA_KINDS = ("key", "query")  # they restrict nobody
 
 
 def plan_options(function: FC) -> FC:
@@ -31,8 +32,12 @@ def plan_options(function: FC) -> FC:
         click.option("--apply", is_flag=True, help="Write the plan to Weft."),
         click.option("--check", is_flag=True, help="Compare counts and hashes. Exit with 1 if they differ."),
         click.option("--offline", is_flag=True, help="Plan for an empty cluster, without Weft."),
-        click.option("--replace", is_flag=True, help="Overwrite items and files that differ from the plan."),
-        accepts_wider,
+        click.option(
+            "--replace",
+            is_flag=True,
+            help="Overwrite keys, prepared queries and files that differ from the plan.",
+        ),
+        accept_option(),
         click.option(
             "--out", type=Path, metavar="DIR", help="Save service definitions, config entries and the report."
         ),
@@ -70,11 +75,13 @@ class Migration:
         kinds = {*kinds, *(key.kind for key in plan.items)}
         rows = self.weft.read_rows(kinds) if self.weft else {}
         summary = build_report(plan, normalize_rows(rows))
+        findings = _find_widenings(summary)
+        summary["Accept"] = _override_id(findings, summary, normalize_rows(rows)) if findings else ""
         try:
             if self._is_text and not params["check"]:
                 show_plan(summary)
             if params["apply"]:
-                self._require_consent(summary)
+                self._require_consent(summary, findings)
             if params["out"]:
                 _save_plan(params["out"], plan, summary, may_replace=params["replace"])
             if params["apply"] and self.weft:
@@ -88,20 +95,11 @@ class Migration:
             self._print_summary(summary)
         return int(bool(summary["Changes"]) and (params["apply"] or params["check"]))
 
-    def _require_consent(self, summary: Json) -> None:
-        needs = []
-        if (
-            any(note["Level"] == "wider" for note in summary["Notes"])
-            and not self._params["accept_wider_access"]
-        ):
-            needs.append("the plan widens access, which needs --accept-wider-access")
-        if (
-            any(change["Action"] == "replace" for change in summary["Changes"])
-            and not self._params["replace"]
-        ):
-            needs.append("the plan overwrites items in Weft, which needs --replace")
-        if needs:
-            raise UsageError(f"nothing was written: {'; '.join(needs)}")
+    def _require_consent(self, summary: Json, findings: list[str]) -> None:
+        if findings and summary["Accept"] not in self._params["accept"]:
+            raise UsageError(describe_refusal(findings, [summary["Accept"]]))
+        if any(change["Kind"] in DATA_KINDS for change in _replaced(summary)) and not self._params["replace"]:
+            raise UsageError("nothing was written: the plan overwrites items in Weft, which needs --replace")
 
     def _print_summary(self, summary: Json) -> None:
         params = self._params
@@ -113,10 +111,35 @@ class Migration:
                 verdict += ' The plan lacks what "Not carried over" lists.'
             say("", f"Items written: {summary['Written']}. {verdict}" if params["apply"] else verdict)
         else:
-            say("", f"Items to write: {count}. Write them with --apply." if count else "Nothing to write.")
+            flags = f"--apply --accept {summary['Accept']}" if summary["Accept"] else "--apply"
+            say("", f"Items to write: {count}. Write them with {flags}." if count else "Nothing to write.")
         if summary["Definitions"] and not params["check"]:
             where = f"They are in {params['out']}/services." if params["out"] else "Save them with --out DIR."
             say(f"Service definitions: {len(summary['Definitions'])}. {where}")
+
+
+def _replaced(summary: Json) -> list[Json]:
+    return [change for change in summary["Changes"] if change["Action"] == "replace"]
+
+
+def _find_widenings(summary: Json) -> list[str]:
+    """Any stored rule that the plan overwrites may be a restriction."""
+    wider = (note for note in summary["Notes"] if note["Level"] == "wider" and summary["Changes"])
+    rules = (change for change in _replaced(summary) if change["Kind"] not in DATA_KINDS)
+    return [
+        *(f"{note['Resource']} {note['Field']}: {note['Text']}" for note in wider),
+        *(f"this overwrites {change['Kind']} {change['Name']}" for change in rules),
+    ]
+
+
+def _override_id(findings: list[str], summary: Json, stored: Mapping[Key, Json]) -> str:
+    from ..translators.plan import Key
+
+    keys = (Key(change["Kind"], change["Name"]) for change in _replaced(summary))
+    versions = (
+        orjson.dumps(stored[key], option=orjson.OPT_SORT_KEYS) for key in keys if key.kind not in DATA_KINDS
+    )
+    return override_id([*findings, *versions])
 
 
 def _validate_definition(definition: Json, datacenter: str) -> None:

@@ -7,7 +7,8 @@ import click
 from click.core import ParameterSource
 from click.decorators import FC
 
-from weft.protocol.change_risks import Risk
+from weft.protocol.change_risks import INTENTS, acceptance_error
+from weft.protocol.overrides import id_error
 
 note_option = click.option(
     "--note", default="", metavar="TEXT", help="The reason, for `weft config history`."
@@ -42,14 +43,29 @@ def folder_options(command: FC) -> FC:
     return folder(owner(prune(command)))
 
 
-def strict_options(text: str) -> Callable[[FC], FC]:
-    risks = [risk.value for risk in Risk]
-    strict = click.option("--strict", is_flag=True, help=text)
-    accept = click.option(
+def accept_option(check: Callable[[str], str] = id_error, text: str = "") -> Callable[[FC], FC]:
+    """`check` returns what is wrong with a value, or ""."""
+
+    def validate(
+        _context: click.Context, _option: click.Parameter, values: tuple[str, ...]
+    ) -> tuple[str, ...]:
+        for problem in filter(None, map(check, values)):
+            raise click.BadParameter(problem)
+        return values
+
+    return click.option(
         "--accept",
-        type=click.Choice(risks),
         multiple=True,
-        metavar="RISK",
-        help=f"Accept this risk: {', '.join(risks)}. Repeat it for several.",
+        callback=validate,
+        allow_from_autoenv=False,
+        metavar="ID",
+        help=f"Accept exactly what the refusal with this id has listed. {text}".strip(),
+    )
+
+
+def strict_options(text: str) -> Callable[[FC], FC]:
+    strict = click.option("--strict", is_flag=True, help=text)
+    accept = accept_option(
+        acceptance_error, f"Or accept a risk: {', '.join(INTENTS)}. Repeat it for several."
     )
     return lambda command: strict(accept(command))

@@ -3,6 +3,7 @@
 from ..http import parameters
 from ..http.cas import CAS
 from ..http.operation import CONFLICT, NOT_FOUND
+from ..review import reviewed
 
 ID = parameters.text("id", "The object's `ID`.")
 NAME = parameters.text("name", "The object's `Name`.")
@@ -12,5 +13,5 @@ ACCESSOR = parameters.text(
 AUTH_METHOD = parameters.text("authmethod", "Only those of this auth method.")
 POLICY = parameters.text("policy", "Only those with the policy of this id.")
 IMPORTED = parameters.boolean("imported", "Also list those that peers share with this cluster.")
-EDITS = (CAS, NOT_FOUND, CONFLICT)
+EDITS = (CAS, NOT_FOUND, CONFLICT, reviewed)
 """What each update and deletion takes and answers."""

@@ -1,21 +1,27 @@
 """Helpers that the handlers of `/v1/acl/*` share."""
 
+import time
 from functools import partial
 
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft.pb.catalog.v1.loss_pb2 import Receipt
 
 from ...catalog.acl_rules import Mode
 from ...catalog.apply import dry_run
 from ...catalog.command import Builder
 from ...catalog.cross_table.acl import ACL_TABLES, AclRow, delete_acl, kind_of, set_acl
 from ...catalog.state import State
+from ...catalog.tables.acl_policies import Policy
+from ...catalog.tables.acl_roles import Role
+from ...catalog.tables.acl_tokens import Token
+from ...catalog.tables.losses import ANY, RECEIPTS, Loss
 from ...cluster.servers import TOKEN_META, registered_servers
 from ...errors import Conflict
 from ...identity.authenticator import Authenticator
-from ...identity.management import DEFAULT_TOKEN_HEADER, extract_token
+from ...identity.management import DEFAULT_TOKEN_HEADER
 from ...identity.managers import loses_last_manager
 from ...replica.attempts import rely_on
-from ...replica.port import Result
+from .. import review
 from ..http.cas import apply_cas
 from ..http.errors import AclDisabled, NotFound
 from ..http.handling import Call
@@ -33,9 +39,7 @@ def latest_state(call: Call) -> State:
 
 def client_secret(call: Call) -> str:
     """Returns the token that the client sent, or "" if an agent added its default token."""
-    return (
-        "" if DEFAULT_TOKEN_HEADER in call.headers else extract_token(call.query.text("token"), call.headers)
-    )
+    return "" if DEFAULT_TOKEN_HEADER in call.headers else call.token.sent
 
 
 def not_found_error(kind: str) -> NotFound:
@@ -46,14 +50,31 @@ async def store(call: Call, row: AclRow, mode: Mode) -> None:
     """Writes the object. With `?cas=`, it raises Changed unless that is the object's ModifyIndex."""
     kind = kind_of(row)
     keep_unchanged(call, kind, *ACL_TABLES[kind].key(row))
-    propose = call.parts.writer.propose if mode is Mode.CREATE else partial(_propose_keeping_manager, call)
-    await propose(lambda stamp: set_acl(stamp, [row], mode))
+    build = partial(set_acl, rows=[row], mode=mode)
+    if isinstance(row, Token) and mode is Mode.CREATE:
+        if (kind, row.accessor_id) not in latest_state(call)[RECEIPTS]:  # else an agent may have its namesake
+            call.parts.server.leases.tokens.on_creation(row.accessor_id, time.monotonic())
+        await call.parts.writer.propose(build)
+        return
+    old = latest_state(call)[ACL_TABLES[kind]].get(ACL_TABLES[kind].key(row))
+    was_updated = old is not None and old.indexes.modify != old.indexes.create
+    unrecorded = Loss(tokens=frozenset([ANY]), at_index=old.indexes.modify) if old and was_updated else None
+    await _propose_keeping_manager(call, build, _receipt(row), unrecorded)
 
 
 async def remove(call: Call, **named: str) -> None:
     ((kind, key),) = named.items()
     keep_unchanged(call, kind, key)
-    await _propose_keeping_manager(call, lambda stamp: delete_acl(stamp, **named))
+    row = latest_state(call)[ACL_TABLES[kind]].get((key,))
+    receipt = _receipt(row) if row else Receipt(kind=kind, names=[key])
+    receipt.is_deletion = True
+    await _propose_keeping_manager(call, lambda stamp: delete_acl(stamp, **named), receipt)
+
+
+def _receipt(row: AclRow) -> Receipt:
+    kind = kind_of(row)
+    names = [*ACL_TABLES[kind].key(row), *([row.name] if isinstance(row, Policy | Role) else ())]
+    return Receipt(kind=kind.replace("_", "-"), names=map(str, names))
 
 
 def keep_unchanged(call: Call, kind: str, key: str) -> None:
@@ -79,12 +100,13 @@ def require_manager_after(call: Call, command: Command) -> None:
         )
 
 
-async def _propose_keeping_manager(call: Call, build: Builder) -> Result:
+async def _propose_keeping_manager(
+    call: Call, build: Builder, receipt: Receipt, unrecorded: Loss | None = None
+) -> None:
     """Proposes a change. Raises Conflict if it would remove the last way to manage the cluster."""
-    writer = call.parts.writer
     if has_configured_token(call):
-        return await writer.propose(build)
+        await review.propose(call, build, receipt, if_unrecorded=unrecorded)
+        return
     async with require_acls(call).change_lock:
-        command = writer.build_command(build)
-        require_manager_after(call, command)
-        return await writer.propose_stamped(command)
+        require_manager_after(call, call.parts.writer.build_command(build))
+        await review.propose(call, build, receipt, if_unrecorded=unrecorded)

@@ -20,6 +20,7 @@ from ...catalog.tables.acl_tokens import TOKENS, Login
 from ...catalog.tables.holders import adopted_from_token, obtained_by_token, registered_from_elsewhere
 from ...catalog.tables.imported_acl import TOKEN, get_imported
 from ...catalog.tables.join_tokens import JOIN_TOKENS
+from ...catalog.tables.members import MEMBERS_BY_ACCESSOR
 from ...catalog.tables.peer_health import health_of
 from ...catalog.tables.peerings import established_peer, established_peers
 from ...catalog.tables.shared_roles import FORMER_EXPORTS, is_blocked, shares_roles
@@ -53,6 +54,7 @@ class _Standing(TypedDict, total=False):
     Blocked: bool
     Ended: bool
     Adopted: list[str]
+    Agent: str
     FromElsewhere: list[str]
 
 
@@ -131,6 +133,8 @@ def _render_token(call: Call, state: State, accessor: str, login: Login | None) 
         standing["Blocked"] = is_blocked(state, own_id)
     if not (caller or (accessor,) in state[TOKENS] or get_imported(state, TOKEN, accessor)):
         standing["Ended"] = True
+    for member in state[MEMBERS_BY_ACCESSOR].prefix((accessor,)):
+        standing["Agent"] = _visible(call, member.node)
     if elsewhere := registered_from_elsewhere(state, accessor):
         standing["FromElsewhere"] = [_visible(call, name) for name in elsewhere]
     if adopted := adopted_from_token(state, accessor):

@@ -11,6 +11,7 @@ from weft.formats.reader import seconds
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.catalog.v1.acl_pb2 import ShareRoles
+from weft.pb.catalog.v1.loss_pb2 import Receipt
 from weft.protocol.peers import qualified, split_qualified
 from weft.protocol.warning_header import warning_header
 
@@ -39,7 +40,7 @@ from ...identity.imported_tokens import ceiling_policy
 from ...peering.limits import SHARED_TOKENS_MAX
 from ...peering.links import PeerState
 from ...peering.role_outbox import export_role
-from .. import impact
+from .. import impact, review
 from ..http import parameters
 from ..http.declare import Routes
 from ..http.errors import BadRequest, NotFound
@@ -79,7 +80,7 @@ async def export_role_to_peer(call: Call) -> Reply:
     return call.json(True, warning_header(list(_local_login_warnings(latest_state(call), role))))
 
 
-@ROUTES.add("DELETE /v1/acl/export/{peer}", ACL_WRITE, bool, _PEER, _ROLE, NOT_FOUND)
+@ROUTES.add("DELETE /v1/acl/export/{peer}", ACL_WRITE, bool, _PEER, _ROLE, NOT_FOUND, review.reviewed)
 async def unexport_role(call: Call) -> Reply:
     """Stop exporting a role."""
     peer = call.require_name(_NO_PEER)
@@ -106,7 +107,7 @@ def _local_login_warnings(state: State, role: Role) -> Iterator[str]:
             )
 
 
-@ROUTES.add("PUT /v1/acl/import/{peer}", ACL_WRITE, bool, _PEER, NOT_FOUND, WARNS)
+@ROUTES.add("PUT /v1/acl/import/{peer}", ACL_WRITE, bool, _PEER, NOT_FOUND, WARNS, review.reviewed)
 async def accept_roles(call: Call, body: RoleImportBody) -> Reply:
     """Accept a peer's roles."""
     peer = call.require_name(_NO_PEER)
@@ -128,7 +129,7 @@ async def accept_roles(call: Call, body: RoleImportBody) -> Reply:
     return call.json(True, warning_header(shown))
 
 
-@ROUTES.add("DELETE /v1/acl/import/{peer}", ACL_WRITE, bool, _PEER, NOT_FOUND, WARNS)
+@ROUTES.add("DELETE /v1/acl/import/{peer}", ACL_WRITE, bool, _PEER, NOT_FOUND, WARNS, review.reviewed)
 async def reject_roles(call: Call) -> Reply:
     """Stop accepting a peer's roles.
 
@@ -138,7 +139,7 @@ async def reject_roles(call: Call) -> Reply:
     return call.json(True, warning_header(list(impact.surviving_credentials(call, call.name))))
 
 
-@ROUTES.add("PUT /v1/acl/block/{accessor}", ACL_WRITE, bool, ACCESSOR, NOT_FOUND, WARNS)
+@ROUTES.add("PUT /v1/acl/block/{accessor}", ACL_WRITE, bool, ACCESSOR, NOT_FOUND, WARNS, review.reviewed)
 async def block_token(call: Call) -> Reply:
     """Block an imported token.
 
@@ -164,7 +165,8 @@ async def _set_block(call: Call, *, withdraws: bool) -> Reply:
 
 
 async def _propose(call: Call, consent: ShareRoles) -> Reply:
-    await call.parts.writer.propose(partial(share_roles, consent=consent))
+    receipt = Receipt(kind="sharing", names=[f"{consent.peer}/{consent.role or consent.token}"])
+    await review.propose(call, partial(share_roles, consent=consent), receipt)
     return call.json(True)
 
 

@@ -1,12 +1,15 @@
 """`/v1/acl/token*` and `/v1/acl/bootstrap`."""
 
+import time
 from dataclasses import replace
+from functools import partial
 from typing import Annotated, TypedDict
 
 from ca.sealing import NONCE_BYTES
 from weft.answers import acl as answers
 from weft.answers.marks import MAY_BE_EMPTY, Reading
 from weft.kernel.codes import Code
+from weft.pb.catalog.v1.loss_pb2 import Receipt
 from weft.protocol import holders
 from weft.protocol.warning_header import warning_header
 
@@ -33,6 +36,7 @@ from ...catalog.tables.holders import (
     without_credential,
 )
 from ...catalog.tables.imported_acl import TOKEN, Imported, get_imported
+from ...catalog.tables.members import MEMBERS, MEMBERS_BY_ACCESSOR
 from ...catalog.tables.registrants import bound_to_token, release_instances
 from ...catalog.tables.shared_roles import is_blocked
 from ...catalog.upgrade_gate import is_upgraded
@@ -40,11 +44,13 @@ from ...errors import Conflict
 from ...identity.authenticator import Authenticator
 from ...identity.errors import TokenUnknown
 from ...identity.holdings import unrecorded_leaves
+from ...liveness.cached_tokens import machine_token_name
 from ...replica.attempts import rely_on
+from .. import review
 from ..http import parameters
 from ..http.declare import Routes
 from ..http.errors import BadRequest, Forbidden, NotFound
-from ..http.handling import Call
+from ..http.handling import AGENT_NODE, Call
 from ..http.operation import Header, Rights, Status, Text
 from ..http.permission import ACL_READ, ACL_WRITE, IN_HANDLER, OPEN
 from ..http.respond import Reply
@@ -79,7 +85,8 @@ _EXPANDED = parameters.flag("expanded", "Add the token's policies and roles in f
 _CREDENTIALS = parameters.choice(
     "credentials",
     "What else ends, even if the token has ended already. `held`, the default: its certificates, and those "
-    "of its instances that hold a credential. `revoke`: also its other instances. `keep`: nothing.",
+    "of its instances that hold a credential. `revoke`: also its other instances. `keep`: nothing. "
+    "With `effect`, the default is `revoke`, but needs `accept` if that ends anything.",
     "held",
     "revoke",
     "keep",
@@ -231,6 +238,9 @@ async def read_self(call: Call) -> Reply:
     """Read the request's own token."""
     authenticator = require_acls(call)
     state = call.parts.log.view()
+    if (node := call.query.text(AGENT_NODE)) and _EXPANDED.of(call.query) and (node,) in state[MEMBERS]:
+        name = machine_token_name(node) if call.caller.runs else call.caller.accessor_id
+        call.parts.server.leases.tokens.on_look_up(node, name, time.monotonic())
     if call.caller.runs:
         return call.json(views.render_machine_token(call.caller, call.caller.runs, state))
     secret = client_secret(call)  # never show a default token, or the token behind a browser's session
@@ -308,6 +318,7 @@ async def clone(call: Call, body: Annotated[CloneRequest, MAY_BE_EMPTY]) -> Repl
     ACCESSOR,
     *EDITS,
     _CREDENTIALS,
+    review.ACCEPT,
     *_OBTAINED,
     warns_of(token_peers),
 )
@@ -323,6 +334,9 @@ async def delete(call: Call) -> Reply:
     reject_if_configured(call, accessor)
     state = latest_state(call)
     ending = _CREDENTIALS.of(call.query)
+    if review.review_of(call).is_asked and not (_CREDENTIALS.is_in(call.query) and ending == "revoke"):
+        ending = "keep" if ending == "keep" else "revoke"
+        _refuse_unnamed_ends(call, accessor, [] if ending == "keep" else obtained_by_token(state, accessor))
     revokes = ending != "keep"
     only_holders = ending == "held" and is_upgraded(state)  # 0.6.0 lacks the field
     shared = get_imported(state, TOKEN, accessor)
@@ -341,12 +355,16 @@ async def delete(call: Call) -> Reply:
     state = latest_state(call)  # with what it has obtained meanwhile
     left = obtained_by_token(state, accessor, only_holders=only_holders)
     if revokes and obtained_by_token(state, accessor):
-        await call.parts.writer.propose(
-            lambda stamp: revoke_by_token(stamp, accessor, only_holders=only_holders)
-        )
+        revoke = partial(revoke_by_token, accessor_id=accessor, only_holders=only_holders)
+        await review.propose(call, revoke, Receipt(kind="token", names=[accessor], is_deletion=True))
     names = list(dict.fromkeys((*names, *left)))
     headers = holders.to_headers(names, count_without_token(latest_state(call)))
     return call.json(True, {**headers, **warning_header([lost] if lost else [])})
+
+
+def _refuse_unnamed_ends(call: Call, accessor: str, obtained: list[str]) -> None:
+    agent = next((member.node for member in latest_state(call)[MEMBERS_BY_ACCESSOR].prefix((accessor,))), "")
+    review.require_accepted(call, *holders.refusal_of_deletion(accessor, obtained, agent))
 
 
 def reject_if_configured(call: Call, accessor: str) -> None:

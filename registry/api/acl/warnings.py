@@ -15,10 +15,10 @@ from ...catalog.cross_table.login_tokens import tokens_of_rule
 from ...catalog.state import State
 from ...catalog.tables.acl_binding_rules import BINDING_RULES
 from ...catalog.tables.acl_roles import ROLES
-from ...catalog.tables.acl_tokens import TOKENS, Token, get_token
+from ...catalog.tables.acl_tokens import TOKENS, get_token
 from ...catalog.tables.peer_health import health_of
 from ...catalog.tables.peerings import established_peer
-from ...catalog.tables.shared_roles import FORMER_EXPORTS, ROLE_EXPORTS, exported_to
+from ...catalog.tables.shared_roles import exported_to, peers_with_token
 from ..http.declare import Option, with_facts
 from ..http.handling import Call, CallHandler
 from ..http.operation import WARNS, Header
@@ -73,18 +73,18 @@ def token_peers(state: State, call: Call) -> set[str]:
     If the path names no token, as in a logout, it takes the caller's own token.
     """
     row = get_token(state, call.name or call.caller.accessor_id)
-    return _peers_with_token(state, row) if row else set()
+    return peers_with_token(state, row) if row else set()
 
 
 def method_peers(state: State, call: Call) -> set[str]:
     tokens = (token for token in state[TOKENS].values() if token.auth_method == call.name)
-    return {peer for token in tokens for peer in _peers_with_token(state, token)}
+    return {peer for token in tokens for peer in peers_with_token(state, token)}
 
 
 def rule_peers(state: State, call: Call) -> set[str]:
     rule = state[BINDING_RULES].get((call.name,))
     tokens = tokens_of_rule(state, rule) if rule else ()
-    return {peer for token in tokens for peer in _peers_with_token(state, token)}
+    return {peer for token in tokens for peer in peers_with_token(state, token)}
 
 
 def role_peers(state: State, call: Call) -> set[str]:
@@ -94,18 +94,3 @@ def role_peers(state: State, call: Call) -> set[str]:
 def policy_peers(state: State, call: Call) -> set[str]:
     role_ids = tuple(role.id for role in state[ROLES].values() if call.name in role.grants.policies)
     return set(exported_to(state, role_ids))
-
-
-def _peers_with_token(state: State, row: Token) -> set[str]:
-    """Returns the peers to which the token may have been exported. A local token has none.
-
-    Includes past exports, because a disconnected peer may have missed their removal.
-    """
-    if row.local:
-        return set()
-    was_updated = row.indexes.modify != row.indexes.create
-    exports = (
-        export for export in state[ROLE_EXPORTS].values() if was_updated or export.role in row.grants.roles
-    )
-    former = (export for export in state[FORMER_EXPORTS].values() if row.indexes.create < export.index)
-    return {export.peer for export in exports} | {export.peer for export in former}

@@ -12,12 +12,10 @@ from ...catalog.tables.checks import CRITICAL, PASSING, STATUSES, WARNING, Check
 from ...errors import NotFound as RowNotFound
 from ...filter import rows
 from ...identity.agent_tokens import key_for_check
-from ...identity.management import extract_token
 from ...local_services.check_definition import CheckDefinitionBody, to_check_spec
 from ...local_services.errors import UnknownCheck
 from ...local_services.permission import require_check_write
 from ..http import can_read, parameters
-from ..http.current_caller import secret_of
 from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call
@@ -58,8 +56,7 @@ async def register_check(call: Call, body: CheckDefinitionBody) -> Reply:
         spec, call.caller, is_from_here=call.is_local, is_plain=is_plain_http(call.headers)
     )
     if spec.type == "alias" and not call.caller.is_instance:  # it reads its target with this token
-        secret = extract_token(call.query.text("token"), call.headers)
-        await call.parts.tokens.save_service_token(key_for_check(spec.id or spec.name), secret)
+        await call.parts.tokens.save_service_token(key_for_check(spec.id or spec.name), call.token.sent)
     call.parts.runner.sync()
     return Reply()
 
@@ -130,7 +127,7 @@ async def _report_status(call: Call, status: str, output: str) -> Reply:
     check = call.parts.agent.check(check_id)
     require_check_write(call.caller, check)
     await record_if_missing(
-        call.parts, call.caller, secret_of(call), check.service_id, is_local=call.is_local
+        call.parts, call.caller, call.token.secret, check.service_id, is_local=call.is_local
     )
     try:
         await call.parts.runner.update_ttl(check_id, status, output, is_alive=_ALIVE.of(call.query))

@@ -12,12 +12,10 @@ from ...catalog.render import render_agent_service
 from ...catalog.tables.services import SERVICES, split_instance_key
 from ...changes.unknown_keys import ignored_config
 from ...filter import rows as filters
-from ...identity.management import extract_token
 from ...local_services.service_definition import ServiceDefinition
 from ...local_services.sidecar_service import sidecar_id
 from ..catalog.common_parameters import CREDENTIAL, HOLDS
 from ..http import can_read, parameters
-from ..http.current_caller import secret_of
 from ..http.declare import Routes
 from ..http.handling import Call
 from ..http.operation import NOT_FOUND, Rights, Sees, Status, Text
@@ -60,13 +58,12 @@ async def register_service(call: Call, body: Annotated[bytes, ReadLater(ServiceD
         replace_checks=replace,
         is_from_here=call.is_local,
         is_plain=is_plain_http(call.headers),
-        registrant=call.parts.machine.own_registrant(call.caller, secret_of(call), is_local=call.is_local),
+        registrant=call.parts.machine.own_registrant(call.caller, call.token.secret, is_local=call.is_local),
     )
     _, _, service_id = split_instance_key(key)
     if not call.caller.is_instance:  # or else it stays with the token that registered it
-        secret = extract_token(call.query.text("token"), call.headers)
         is_local = call.is_local or bool(call.caller.runs)
-        await call.parts.tokens.save_service_token(service_id, secret, is_local=is_local)
+        await call.parts.tokens.save_service_token(service_id, call.token.sent, is_local=is_local)
     call.parts.runner.sync()
     rows = (
         call.parts.log.view()[SERVICES].get((call.parts.agent.node.name, instance_id))

@@ -5,7 +5,6 @@ from weft.answers.agent import LocalMachine
 from ...acl.caller import Caller
 from ...catalog.tables.credentials import CREDENTIALS
 from ...catalog.tables.registrants import REGISTRANTS
-from ...identity.management import extract_token
 from ..http.declare import Routes
 from ..http.errors import Forbidden
 from ..http.handling import Call, Dependencies
@@ -33,7 +32,7 @@ async def get_machine(call: Call) -> Reply:
         "Node": call.parts.agent.node.name,
         "KeyFile": str(call.parts.machine.key_file or ""),
     }
-    if call.parts.machine.stands_for_local_secret(extract_token("", call.headers)):
+    if call.parts.machine.stands_for_local_secret(call.token.sent):
         shown["Instances"] = {row.id: row.entry for row in call.parts.agent.services()}
         shown["Generations"] = dict(call.parts.machine.generations)
     return call.json(shown)

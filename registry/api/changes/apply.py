@@ -10,6 +10,7 @@ from typing import Annotated
 
 from weft.answers import Schema
 from weft.answers import config as answers
+from weft.kernel.codes import Code
 from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
 from weft.protocol.change_limits import PROBLEMS_MAX, WATCH_S_MAX, WATCH_S_MIN
 from weft.protocol.change_risks import Risk, apply_error
@@ -24,6 +25,7 @@ from ...errors import Conflict
 from ...measurements.preview import Effect
 from ...observe.traffic import compute_in_slices
 from ...rollouts.watch.baseline import EDGES_MAX, baseline_wait_s, build_watch
+from .. import review
 from ..connect import warnings
 from ..connect.config import WRITES
 from ..connect.config_permission import MAY_WRITE
@@ -37,15 +39,15 @@ from ..http.route import at_leader
 from .forecast import forecast, measure_impact, plan_findings
 from .methods import UNMATCHED
 from .proposal import Proposal, plan_proposal, read_proposal, unpruned_warnings
-from .risks import edit_risks, overwrite_risks, unmeasured_services
+from .risks import edit_risks, overwrite_risks, plan_id, unmeasured_services
 from .views import render_diffs, visible_source
 
 ROUTES = Routes("config")
 _ProposalBody = Annotated[bytes, Schema("Proposal")]  # `read_proposal` reads it
 _ApplyConflict = Annotated[
     Text,
-    "An entry has changed after `Since`, a folder has the `Risk` `drift`, `takeover` or `empty`, or "
-    "`Strict` meets another one, a watch that has not passed, or a plan's `BaselineInS`.",
+    "An entry has changed after `Since`, a folder has the `Risk` `unseen`, `drift`, `takeover` or `empty`, "
+    "or `Strict` meets another one, a watch that has not passed, or a plan's `BaselineInS`.",
 ]
 
 
@@ -57,6 +59,7 @@ _ApplyConflict = Annotated[
     UNMATCHED,
     Status(409, Annotated[Text, "An entry has changed after `Since`."]),
     at_leader,
+    review.compares_once,
 )
 async def plan(call: Call, body: _ProposalBody) -> Reply:
     """Plan a change.
@@ -75,6 +78,7 @@ async def plan(call: Call, body: _ProposalBody) -> Reply:
     shown: answers.Plan = {
         "Errors": [],
         "Since": result.since,
+        "Accept": await plan_id(call, result),
         "Entries": await compute_in_slices(render_diffs(result.revisions)),
         "Unchanged": len(result.writes) - len(result.revisions),
         **expected,
@@ -113,6 +117,7 @@ async def apply(call: Call, body: _ProposalBody) -> Reply:
                 f"wait for it, undo it, or add --accept {Risk.FAILED_WATCH}"
             )
         if number:
+            await review.note_repeat(call, result.writes)
             return call.json(answers.Applied(Number=0, Unsettled=number))
     command = result.command()
     if proposal.is_folder:
@@ -121,20 +126,24 @@ async def apply(call: Call, body: _ProposalBody) -> Reply:
         result.revisions
         or (command.HasField("folder_of") and await compute_in_slices(adopts_entries(result, proposal.owner)))
     ):
+        await review.note_repeat(call, result.writes)
         return call.json(answers.Applied(Number=0), warning_header(unpruned_warnings(result)))
     if watch:
         command.watch.CopyFrom(watch_to_pb(watch))
     done = await call.parts.writer.propose(partial(apply_entries, body=command))
     shown = answers.Applied(Number=int(done.value or 0))
-    return call.json(shown, await warnings.plan_warnings(call, result, unpruned_warnings(result)))
+    header = await warnings.plan_warnings(call, result, unpruned_warnings(result))
+    await review.note_repeat(call, result.writes)
+    return call.json(shown, header)
 
 
 async def _reject_unaccepted_risks(call: Call, plan: Plan, proposal: Proposal, blind: list[str]) -> None:
     risks = await overwrite_risks(call, plan, proposal)
     if proposal.strict:
         risks += await edit_risks(call, plan, await plan_findings(call, plan), blind)
-    if why := apply_error(risks, proposal.accept, strict=proposal.strict):
-        raise Conflict(why)
+    needed = await plan_id(call, plan) if risks else ""
+    if why := apply_error(risks, needed, proposal.accept, strict=proposal.strict):
+        raise Conflict(why).with_code(Code.NOT_ACCEPTED, accept=needed)
 
 
 async def _unverified_change(plan: Plan, proposal: Proposal) -> int:

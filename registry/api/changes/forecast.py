@@ -25,6 +25,7 @@ from ...measurements.report_interval import period_s
 from ...measurements.window import SPAN_S
 from ...observe.traffic import compute_in_slices
 from ...rollouts.watch.baseline import RecentTraffic, baseline_wait_s
+from .. import review
 from ..connect.warnings import PROXIES_MAX, visible_findings, xds_gap_warnings, xds_proxies
 from ..http import can_read
 from ..http.handling import Call
@@ -107,7 +108,9 @@ async def forecast(call: Call, plan: Plan, proposal: Proposal | None) -> config.
     matches, method_notes = await compute_in_slices(render_matches(call, plan))
     own_notes = _coverage_notes(call, effects, has_others=bool(others), has_matches=bool(matches))
     notes = render_coverage(call, recent.hour, *own_notes, *method_notes)["Notes"]
-    notes[:0] = (f"{text[0].upper()}{text[1:]}." for text in format_findings(access, Level.OPENED))
+    keys = [edit.key for edit in plan.edits]
+    on_access = review.render_effect(call, await review.effect_of_entries(call, states, keys))
+    notes[:0] = (f"{text[0].upper()}{text[1:]}." for text in (*on_access["Grants"], *on_access["Takes"]))
     if len(flows) > FLOWS_SHOWN:
         notes.append(f"{len(flows) - FLOWS_SHOWN:,} edges with less traffic are affected too.")
     if len(warnings) > PROBLEMS_MAX:
@@ -117,6 +120,7 @@ async def forecast(call: Call, plan: Plan, proposal: Proposal | None) -> config.
     uncut = {service for service, _ in others}
     traffic = [_describe_effect(effect, cuts=effect.destination not in uncut) for effect in effects]
     shown: config.Forecast = {
+        "Effect": on_access,
         "Warnings": warnings[:PROBLEMS_MAX],
         "Traffic": traffic,
         "Matches": matches,

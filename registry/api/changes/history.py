@@ -24,6 +24,7 @@ from ...measurements.flows import Steps
 from ...observe.traffic import compute_in_slices
 from ...rollouts.judge.sentences import NO_DESTINATION
 from ...rollouts.watch.undo import is_irreversible, undo_plan
+from .. import review
 from ..connect import warnings
 from ..connect.config import KIND, NAME, WRITES, parse_kind_name
 from ..connect.config_permission import SEES_READABLE, may_access, require_access, require_write
@@ -197,6 +198,7 @@ async def undo(call: Call, body: Annotated[UndoOptions, MAY_BE_EMPTY]) -> Reply:
         number = int(done.value or 0)
     kept = [views.render_entry(revision) for revision in revisions if is_irreversible(state, revision)]
     header = await warnings.plan_warnings(call, plan, _harm_warnings(state, change) if number else [])
+    await review.note_repeat(call, plan.writes)
     return call.json(answers.Undone(Number=number, Kept=kept), header)
 
 

@@ -13,7 +13,7 @@ from weft.formats import hcl
 from weft.formats.hcl_lines import find_line
 from weft.kernel.text import body_as_utf8, normalize_newlines
 from weft.protocol.change_limits import BYTES_MAX, ENTRIES_MAX
-from weft.protocol.change_risks import Risk
+from weft.protocol.change_risks import acceptance_error
 
 from ...acl.access import Access
 from ...catalog import rules
@@ -54,8 +54,12 @@ class Proposal(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
     since: Annotated[int | None, Schema("int"), "The plan's `Since`."] = None
     watch: Annotated[Duration, "Watch the touched calls this long, and undo the change if they fail."] = ""
     accept_denials: Annotated[bool, "The watch accepts the denials that the plan shows."] = False
-    strict: Annotated[bool, "Refuse every risk, not only `drift`, `takeover` and `empty`."] = False
-    accept: Annotated[frozenset[Risk], Schema("Risk[]"), "The risks that are not refused."] = frozenset()
+    strict: Annotated[bool, "Refuse every risk, not only `unseen`, `drift`, `takeover` and `empty`."] = False
+    accept: Annotated[
+        frozenset[str],
+        Schema("string[]"),
+        "The plan's `Accept`, or the names of risks other than `unseen` and `lost-guard`.",
+    ] = frozenset()
 
     @property
     def is_from_editor(self) -> bool:
@@ -96,6 +100,9 @@ def read_proposal(call: Call, body: bytes, access: Access) -> Proposal:
         raise LimitExceeded(
             f"a plan may contain at most {ENTRIES_MAX:,} entries and {BYTES_MAX:,} bytes; split it"
         )
+    for value in proposal.accept:
+        if why := acceptance_error(value):
+            raise BadRequest(f"Accept: {why}")
     if proposal.owner or proposal.prune:
         rules.check_name("Owner", proposal.owner)
     return proposal

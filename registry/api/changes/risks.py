@@ -5,15 +5,18 @@ from collections.abc import Iterable
 from weft.answers import config as answers
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.change_risks import Risk
+from weft.protocol.overrides import override_id
 
-from ...catalog.tables.changes import Cause, Change
-from ...changes.access.finding import Finding, Level, States, format_findings
+from ...catalog.tables.changes import Cause, Change, owner_of
+from ...changes.access.compare import entry_gains
+from ...changes.access.finding import Finding, Level, States, format_findings, weakenings
 from ...changes.drift import find_overwrites
 from ...changes.plan import Plan
 from ...changes.scope import Scope
 from ...changes.warnings import PlanWarning
+from ...discovery_chain.chain import EntryKey
 from ...observe.traffic import compute_in_slices
-from ..connect.warnings import visible_findings
+from .. import review
 from ..http.handling import Call
 from .methods import rule_warnings
 from .proposal import Proposal
@@ -31,8 +34,10 @@ async def unmeasured_services(call: Call, scope: Scope) -> list[str]:
 async def overwrite_risks(call: Call, plan: Plan, proposal: Proposal) -> list[answers.Finding]:
     """Returns the risks that any apply of a folder refuses: it would undo what its author has not edited."""
     risks: list[answers.Finding] = []
-    if plan.revisions and not proposal.entries:
-        text = f"the folder is empty, so this deletes all entries of {proposal.owner}"
+    pruned = _prunes_all(plan, proposal.owner)
+    if pruned:
+        why = "has none of them" if proposal.entries else "is empty"
+        text = f"this deletes all entries of {proposal.owner}, because the folder {why}"
         risks.append({"Text": text, "Risk": Risk.EMPTY})
     for revision in plan.revisions:
         if revision.owner_before not in ("", proposal.owner):
@@ -44,12 +49,40 @@ async def overwrite_risks(call: Call, plan: Plan, proposal: Proposal) -> list[an
     for key, change in drifts:
         text = f"has changed outside this folder, and this overwrites {_describe_change(change)}"
         risks.append(PlanWarning(key, "", text).document | {"Risk": Risk.DRIFT})
-    if unrecorded:
-        findings = await visible_findings(call, States(plan.before, plan.after), unrecorded)
-        for lost in format_findings(findings, Level.WARNING):
-            text = f"in an entry that this folder has never applied, {lost}"
-            risks.append({"Text": text, "Risk": Risk.DRIFT})
+    changed_by_others = [*(drift.key for drift in drifts), *(pruned if proposal.entries else ())]
+    unseen = await _unseen_gains(call, plan, changed_by_others, unrecorded)
+    for lifted in format_findings(review.visible(call, unseen), *Level):
+        risks.append({"Text": f"against what somebody else has written, {lifted}", "Risk": Risk.UNSEEN})
     return risks
+
+
+def _prunes_all(plan: Plan, owner: str) -> list[EntryKey]:
+    """Returns the owner's entries if the plan keeps none, as when the owner has another folder."""
+    own = {key: write for key, write in plan.writes.items() if owner and owner_of(plan.before, key) == owner}
+    return [] if any(write.entry for write in own.values()) else list(own)
+
+
+async def _unseen_gains(
+    call: Call, plan: Plan, changed_by_others: list[EntryKey], unrecorded: list[EntryKey]
+) -> list[Finding]:
+    """Any gain counts where somebody else has had the last word, and elsewhere only a lifted restriction."""
+    states = States(plan.before, plan.after)
+    findings = await review.compare_entries(call, states, [edit.key for edit in plan.edits])
+    unseen = [finding for finding in findings if finding.lifts and finding.lifts not in plan.writes]
+    if unrecorded:
+        unseen += weakenings(
+            await compute_in_slices(entry_gains(states, unrecorded, call.parts.default_allow))
+        )
+    if changed_by_others:
+        gains = await compute_in_slices(entry_gains(states, changed_by_others, default_allow=False))
+        unseen += (finding for finding in gains if finding.opposite)
+    return unseen
+
+
+async def plan_id(call: Call, plan: Plan) -> str:
+    keys = [edit.key for edit in plan.edits]
+    facts = await review.facts_of_entries(call, States(plan.before, plan.after), keys)
+    return override_id([*facts, *((row.key, row.owner_before, row.owner_after) for row in plan.revisions)])
 
 
 async def edit_risks(

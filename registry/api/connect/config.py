@@ -11,6 +11,8 @@ from ...acl.access import Access
 from ...catalog.apply import dry_run
 from ...catalog.command import Builder
 from ...catalog.cross_table.entries import delete_config_entry, set_config_entry
+from ...catalog.cross_table.entry_rules import modify_index
+from ...catalog.cross_table.entry_versions import encode_version
 from ...catalog.rows import Indexes
 from ...catalog.tables.config_entries import (
     CONFIG_ENTRIES,
@@ -19,7 +21,7 @@ from ...catalog.tables.config_entries import (
     read_config_entry,
 )
 from ...catalog.tables.intentions import SERVICE_INTENTIONS, Intention
-from ...changes.access.finding import States
+from ...changes.access.finding import Level, States, weakenings
 from ...changes.flaws import refuse_new_flaws
 from ...changes.plan import stored_entry
 from ...config_entries.api_rules import parse_client_entry, to_client_json
@@ -28,7 +30,8 @@ from ...config_entries.errors import UnreadableEntry
 from ...config_entries.kinds import KINDS, class_for_kind, encode_entry
 from ...config_entries.mesh_wide import Mesh
 from ...config_entries.schema import to_document
-from ...errors import Conflict
+from ...effects.repeats import has_written_last, reverts_another
+from ...errors import Conflict, NotAccepted, Outdated
 from ...filter import rows as filter_rows
 from ...intentions.entry import IntentionsEntry, list_entries, read_entry
 from ...intentions.precedence import precedence
@@ -36,6 +39,7 @@ from ...mesh import validation
 from ...mesh.permissive import check_opening
 from ...observe.traffic import compute_in_slices
 from ...replica.attempts import rely_on
+from .. import review
 from ..http import can_read, parameters
 from ..http.declare import Routes
 from ..http.errors import BadRequest, EntryUnreadable, NotFound
@@ -60,7 +64,8 @@ EntryJson = Annotated[Json, Schema("ConfigEntry")]
 KIND = Parameter("kind", "The kind of config entry.", Annotated[str, Schema("ConfigKind")], Query.text)
 NAME = parameters.text("name", "The entry's name.")
 KIND_AND_NAME = parameters.text("kind", "`KIND/NAME`.")
-WRITES = (NOTE, warnings.GAPS, WARNS)
+WRITES = (NOTE, warnings.GAPS, WARNS, review.reviewed)
+_REFUSED = (review.ACCEPT, review.NOT_ACCEPTED)
 _CAS = parameters.unsigned("cas", "Write only if this is the `ModifyIndex`. With 0, the entry must be new.")
 _MAY_DELETE = Rights("`intention:write`, `service:write` or `mesh:write`, by the kind as for a write")
 _EntryBody = Annotated[bytes, Schema("ConfigEntry")]  # `parse_client_entry` reads it
@@ -69,7 +74,13 @@ KIND_OR_BOTH = "Must provide either a kind or both kind and name"
 
 
 @ROUTES.add(
-    "PUT /v1/config", IN_HANDLER, Annotated[bool, "False if `cas` does not match."], MAY_WRITE, _CAS, *WRITES
+    "PUT /v1/config",
+    IN_HANDLER,
+    Annotated[bool, "False if `cas` does not match."],
+    MAY_WRITE,
+    _CAS,
+    *WRITES,
+    *_REFUSED,
 )
 async def put(call: Call, body: _EntryBody) -> Reply:
     """Write a config entry."""
@@ -113,9 +124,18 @@ async def _prepare_write(call: Call, body: bytes) -> tuple[Entry, Builder]:
     NAME,
     _CAS,
     *WRITES,
+    *_REFUSED,
 )
 @ROUTES.add(
-    "DELETE /v1/config/{kind}", IN_HANDLER, Json | bool, _MAY_DELETE, KIND_AND_NAME, _CAS, NOTE, INTERNAL
+    "DELETE /v1/config/{kind}",
+    IN_HANDLER,
+    Json | bool,
+    _MAY_DELETE,
+    KIND_AND_NAME,
+    _CAS,
+    NOTE,
+    INTERNAL,
+    review.reviewed,
 )
 async def delete(call: Call) -> Reply:
     """Delete a config entry."""
@@ -152,10 +172,45 @@ async def _propose(
     """Validates and commits the command. Returns whether the compare-and-set held, and the warnings."""
     try:
         command, states = await _dry_run(call, build, entry)
-        await call.parts.writer.propose_stamped(command)
+        if review.review_of(call).is_asked:
+            await _propose_reviewed(call, command, states, key)
+        else:
+            await call.parts.writer.propose_stamped(command)
+    except NotAccepted:
+        raise
     except Conflict:
         return False, {}
-    return True, await warnings.write_warnings(call, states, {key: entry})
+    header = await warnings.write_warnings(call, states, {key: entry})
+    await review.note_repeat(call, [key])
+    return True, header
+
+
+async def _propose_reviewed(call: Call, command: Command, states: States, key: tuple[str, str]) -> None:
+    """Refuses to lift what the writer has not seen, also if that is stored while this runs."""
+    version = encode_version(states.after, key)
+    writer = call.caller.accessor_id
+    is_conditional = _CAS.is_in(call.query)
+    other_way = f"Begin with the stored entry (weft config read {' '.join(key)})"
+    findings = await review.compare_entries(call, states, [key])
+    if not is_conditional and reverts_another(states.before, key, writer, version):
+        lifted = [finding for finding in findings if finding.opposite and finding.level is not Level.STRICTER]
+    elif is_conditional or has_written_last(states.before, key, writer, version):
+        lifted = [finding for finding in findings if finding.lifts not in (None, key)]
+    else:
+        lifted = weakenings(findings)
+    await review.refuse_entries(call, states, [key], lifted, other_way)
+    if is_conditional:
+        await call.parts.writer.propose_stamped(command)
+        return
+    write = getattr(command, str(command.WhichOneof("body")))
+    write.compare = True
+    write.expected_index = modify_index(states.before, *key)
+    try:
+        await call.parts.writer.propose_stamped(command)
+    except Conflict as error:
+        if modify_index(call.parts.log.view(), *key) != write.expected_index:
+            raise Outdated(str(error)) from None
+        raise
 
 
 @ROUTES.add(

@@ -37,6 +37,7 @@ from ...mesh.access import access_watch_keys, guarded_ports, guards_between, pee
 from ...mesh.permissive import describe_opening, is_permissive
 from ...observe.traffic import compute_in_slices
 from ...replica.attempts import rely_on
+from .. import review
 from ..http import can_read, parameters
 from ..http.cas import apply_cas
 from ..http.declare import Routes, first
@@ -62,7 +63,7 @@ from .intention_view import render_intention
 ROUTES = Routes("intentions")
 MISSING = "Intention not found"
 MAY_READ = Rights("`intention:read` on the destination")
-WRITES = (Rights("`intention:write` on the destination"), NOTE, warnings.GAPS, WARNS)
+WRITES = (Rights("`intention:write` on the destination"), NOTE, warnings.GAPS, WARNS, review.reviewed)
 CAS = parameters.unsigned(
     "cas", "Write only if this is the intention's `ModifyIndex`. With 0, there must be none."
 )
@@ -77,13 +78,18 @@ _BY = Parameter(
 _NAMES = Parameter("name", "A service. Repeat it for several.", list[str], Query.all, is_needed=True)
 _SOURCE_TYPE = Parameter("source-type", "The only type.", Annotated[str, Schema("enum(consul)")], Query.text)
 _GUARDS = parameters.flag("guards", "Add `Notes`, if the token may read the destination's intentions.")
+_KEEP = parameters.flag(
+    "keep-denies", "With `effect`: refuse to lift a deny or a permission, unless `accept` fits."
+)
 _ExactBody = Annotated[
     IntentionBody,
     "The query names the two services. The body's names are ignored, but its `SourcePeer` or "
     "`SourceSamenessGroup` applies to the source.",
 ]
 _ExactConflict = Annotated[
-    Text, "`cas` does not match. Or with `Ports`, no single intention can leave the other ports as they are."
+    Text,
+    "`cas` does not match, or `keep-denies` refuses. Or with `Ports`, no single intention can leave the "
+    "other ports as they are.",
 ]
 
 
@@ -100,6 +106,8 @@ def _require_write(call: Call) -> None:
     DESTINATION,
     CAS,
     *WRITES,
+    _KEEP,
+    review.ACCEPT,
     Status(409, _ExactConflict),
     first(_require_write),
 )
@@ -163,20 +171,21 @@ async def delete_exact(call: Call) -> Reply:
 
 
 async def store(call: Call, row: Intention, first: Sequence[str] = ()) -> dict[str, str]:
-    apply_cas(call, "intention", INTENTIONS, row.destination, row.source)
     entry = ServiceIntentions(kind=ServiceIntentions.KIND, name=row.destination, sources=(row.as_source,))
-    return await _write(call, lambda stamp: set_intention(stamp, row), row.destination, entry, first)
+    return await _write(
+        call, lambda stamp: set_intention(stamp, row), row.source, row.destination, entry, first
+    )
 
 
 async def remove(call: Call, source: str, destination: str) -> dict[str, str]:
     """Deletes an intention, and returns the response headers with any warnings."""
-    apply_cas(call, "intention", INTENTIONS, destination, source)
-    return await _write(call, lambda stamp: delete_intention(stamp, source, destination), destination)
+    return await _write(call, lambda stamp: delete_intention(stamp, source, destination), source, destination)
 
 
 async def _write(
     call: Call,
     build: Builder,
+    source: str,
     destination: str,
     entry: ServiceIntentions | None = None,
     first: Sequence[str] = (),
@@ -189,9 +198,21 @@ async def _write(
         old = replace(entry, sources=(stored.as_source,)) if stored else None
         may_read = partial(can_read.mesh_service, call.caller.may)
         await compute_in_slices(refuse_new_flaws(before, after, old, entry, may_read))
-    await call.parts.writer.propose_stamped(command)
     key = ServiceIntentions.KIND, destination
-    return await warnings.write_warnings(call, States(before, after), {key: entry}, first)
+    states = States(before, after)
+    keeps_all = _KEEP.of(call.query)
+    if keeps_all or (source == WILDCARD and review.review_of(call).is_asked):  # `*` outranks `NAME => *`
+        for deciding in product((destination, WILDCARD), (source, WILDCARD)):
+            rely_on(INTENTIONS, *deciding)
+        named = (None,) if keeps_all else (None, key)
+        findings = await review.compare_entries(call, states, [key])
+        lifted = [finding for finding in findings if finding.lifts not in named]
+        await review.refuse_entries(call, states, [key], lifted)
+    apply_cas(call, "intention", INTENTIONS, destination, source)
+    await call.parts.writer.propose_stamped(command)
+    header = await warnings.write_warnings(call, states, {key: entry}, first)
+    await review.note_repeat(call, [key], source)
+    return header
 
 
 @ROUTES.add(

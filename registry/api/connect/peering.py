@@ -8,8 +8,8 @@ from weft.answers import Duration
 from weft.answers import peering as answers
 from weft.answers.marks import NEEDED, UNLISTED, Limit, ReadBy, Reading
 from weft.formats.reader import read, seconds
-from weft.kernel.codes import Code
 from weft.kernel.timestamps import rfc3339_ms
+from weft.pb.catalog.v1.loss_pb2 import Receipt
 from weft.pb.catalog.v1.peering_pb2 import DeletePeering
 from weft.protocol.peers import qualified
 from weft.protocol.warning_header import warning_header
@@ -26,18 +26,17 @@ from ...catalog.tables.peerings import PEERINGS, Peering
 from ...catalog.tables.revocations import REVOCATIONS
 from ...catalog.tables.roots import active_root
 from ...catalog.tables.shared_roles import FORMER_EXPORTS, ROLE_EXPORTS, shares_roles
-from ...errors import Conflict
 from ...mesh.exports import export_problems, exported_names
 from ...peering import joining, limits
 from ...peering.admission import clock_problem
 from ...peering.dependencies import PeeringDeps
-from ...peering.leftovers import find_leftovers
+from ...peering.leftovers import deletion_index, find_leftovers
 from ...peering.links import PeerState
 from ...peering.outbox import describe_subject
 from ...peering.session import Session
 from ...peering.status import export_mismatches, export_warnings, gateway_warnings, state_of
 from ...peering.token import parse_token
-from .. import impact
+from .. import impact, review
 from ..acl import sharing
 from ..acl.warnings import offline_peer_warnings
 from ..http import can_read, parameters
@@ -59,9 +58,6 @@ log = structlog.get_logger(__name__)
 ROUTES = Routes("peering")
 _NAME = parameters.text("name", "The peering's name.")
 _DRY_RUN = parameters.boolean("dry-run", "Only check this side, and warn.")
-_INHERIT = parameters.boolean(
-    "inherit", "Let a new peering inherit the intentions and config entries of a deleted one of that name."
-)
 _LEFTOVERS = Status(409, Annotated[Text, "The peering would inherit from a deleted one."])
 _SEES = Sees("the names of services with `service:read`")
 _Warnings = Annotated[list[str], "The warnings that the deletion would have."]
@@ -95,7 +91,9 @@ def _require_peering(parts: Dependencies) -> PeeringDeps:
 _IF_ENABLED = first(lambda call: _require_peering(call.parts))
 
 
-@ROUTES.add("POST /v1/peering/token", PEERING_WRITE, answers.PeeringToken, _INHERIT, _LEFTOVERS, _IF_ENABLED)
+@ROUTES.add(
+    "POST /v1/peering/token", PEERING_WRITE, answers.PeeringToken, review.ACCEPT, _LEFTOVERS, _IF_ENABLED
+)
 async def generate_token(call: Call, body: PeeringRequest) -> Reply:
     """Create a peering token.
 
@@ -119,7 +117,7 @@ async def generate_token(call: Call, body: PeeringRequest) -> Reply:
     PEERING_WRITE,
     answers.PeeringWarnings,
     _DRY_RUN,
-    _INHERIT,
+    review.ACCEPT,
     _LEFTOVERS,
     _IF_ENABLED,
 )
@@ -153,16 +151,17 @@ def _check_renewal(call: Call, peer: str) -> None:
 
 
 def _check_leftovers(call: Call, peer: str) -> None:
-    """Raises Conflict if a new peering would inherit from a deleted one, unless `?inherit` asks for that."""
-    if _INHERIT.of(call.query) or not (leftovers := list(find_leftovers(call.parts.log.view(), peer))):
-        return
+    """Raises NotAccepted if a new peering would inherit from a deleted one."""
+    state = call.parts.log.view()
+    leftovers = list(find_leftovers(state, peer))
     may = call.caller.may
-    more = f" and {len(leftovers) - 1} more" if leftovers[1:] else ""
     may_see = _may_read_all(may, "") and may.allows_intention("*", Access.WRITE)
-    what = leftovers[0] + more if may_see else "intentions or config entries"
-    problem = f"a new peer {peer} would inherit {what} from the deleted peering of that name"
-    refusal = Conflict(f"{problem}; use another name, or ask for that with --inherit (?inherit=true)")
-    raise refusal.with_code(Code.NEEDS_OVERRIDE, option="inherit", problem=problem)
+    shown = leftovers if may_see else ["intentions or config entries"]
+    findings = [
+        f"a new peer {peer} would inherit {what} from the deleted peering of that name" for what in shown
+    ]
+    if leftovers:
+        review.require_accepted(call, findings, [deletion_index(state, peer), *leftovers], "Use another name")
 
 
 def _new_peering_warnings(call: Call, peer: str) -> answers.PeeringWarnings:
@@ -197,7 +196,7 @@ def get(reading: ReadRequest) -> ReadResult:
     return read_result(reading.state.read(None, *keys), body)
 
 
-@ROUTES.add("DELETE /v1/peering/{name}", PEERING_WRITE, None, _NAME, CAS, WARNS, CONFLICT)
+@ROUTES.add("DELETE /v1/peering/{name}", PEERING_WRITE, None, _NAME, CAS, WARNS, CONFLICT, review.reviewed)
 async def delete(call: Call) -> Reply:
     """Delete a peering.
 
@@ -209,7 +208,9 @@ async def delete(call: Call) -> Reply:
     has_tokens = state[ROLE_EXPORTS].has_prefix((call.name,)) or (call.name,) in state[FORMER_EXPORTS]
     texts = offline_peer_warnings(state, [call.name] if has_tokens else [])
     texts += impact.of_peering_deletion(call, call.name)
-    await _require_peering(call.parts).writer.propose(peering_command(delete_peering=command))
+    _require_peering(call.parts)
+    receipt = Receipt(kind="peering", names=[call.name], is_deletion=True)
+    await review.propose(call, peering_command(delete_peering=command), receipt)
     return Reply(headers=warning_header(texts, "see weft doctor"))
 
 

@@ -14,7 +14,6 @@ from ...catalog.tables.acl_auth_methods import AUTH_METHODS
 from ...catalog.tables.config_entries import CONFIG_ENTRIES
 from ...catalog.tables.intentions import WILDCARD
 from ...changes import warnings
-from ...changes.access.compare import access_changes
 from ...changes.access.finding import Finding, Level, States, format_findings
 from ...changes.ignored import ignored_settings
 from ...changes.plan import Plan
@@ -31,6 +30,7 @@ from ...mesh.gateways.ingress_status import conditions
 from ...mesh.permissive import describe_opening, is_permissive, permissive_services
 from ...observe.traffic import compute_in_slices
 from ...xds.planes import Plane
+from .. import review
 from ..changes.methods import denial_warnings, rule_warnings
 from ..changes.plaintext import closing_warnings, open_service_notes
 from ..http import can_read, parameters
@@ -49,22 +49,10 @@ _LOGINS = parameters.flag(
 )
 PROXIES_MAX = 200  # each takes a few milliseconds to compile
 _PLANES = {plane.value: plane for plane in Plane}
-_HIDDEN = Finding(Level.WARNING, "this also changes", "guards that the token may not read")
 
 
 async def visible_findings(call: Call, states: States, keys: Collection[EntryKey]) -> list[Finding]:
-    rights = call.caller.may
-    shown = []
-    for finding in await compute_in_slices(access_changes(*states, keys, call.parts.default_allow)):
-        if (
-            rights.allows_intention(finding.service, Access.READ)
-            if finding.service
-            else rights.allows("mesh", "", Access.READ)
-        ):
-            shown.append(finding)
-        elif finding.level is Level.WARNING:
-            shown.append(_HIDDEN)
-    return shown
+    return review.visible(call, await review.compare_entries(call, states, keys))
 
 
 async def write_warnings(
@@ -74,6 +62,7 @@ async def write_warnings(
 
     Call this after the commit, so that computing the warnings never delays a new deny rule.
     """
+    await review.note_entries(call, states, entries)
     texts = [*first, *format_findings(await visible_findings(call, states, entries), Level.WARNING)]
     texts += await compute_in_slices(closing_warnings(call.caller.may, states, entries))
     written = list(filter(None, entries.values()))

@@ -6,7 +6,6 @@ from ...acl.caller import Caller, PermissionDenied
 from ...errors import NoServers, NotReady
 from ...identity.authenticator import resolve_caller
 from ...identity.errors import TokenUnknown
-from ...identity.management import extract_token
 from .handling import Call, Dependencies
 
 
@@ -17,12 +16,8 @@ async def caller_for_token(parts: Dependencies, secret: str) -> Caller:
 
 
 async def refresh_caller(call: Call) -> Caller:
-    """Resolves the call's token, or else the default token. Raises as `caller_for_token`."""
-    return await caller_for_token(call.parts, secret_of(call))
-
-
-def secret_of(call: Call) -> str:
-    return extract_token(call.query.text("token"), call.headers) or call.parts.tokens.get("default")
+    """Resolves the call's token. Raises as `caller_for_token`."""
+    return await caller_for_token(call.parts, call.token.secret)
 
 
 async def is_still_allowed(call: Call, allowed: Callable[[Caller], bool]) -> bool:

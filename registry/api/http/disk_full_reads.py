@@ -21,7 +21,6 @@ from ...cluster.forward import FORWARDED
 from ...cluster.servers import HTTPS_META, other_servers
 from ...errors import TryAnotherServer
 from ...identity.errors import CutOff
-from ...identity.management import extract_token
 from .errors import Forbidden
 from .handling import Call, CallHandler
 from .read_barrier import is_disk_full, is_management_token
@@ -48,7 +47,7 @@ def backup_route(route: Route) -> Route:
         is_full = not call.is_current and await is_disk_full(call.parts)
         is_current = call.is_current or (_is_current_sole_voter(call) if is_full else await _catch_up(call))
         if is_full and not is_current:
-            token = extract_token(call.query.text("token"), call.headers) or call.parts.tokens.get("default")
+            token = call.token.secret
             if reply := await _fetch_from_other_servers(call, route.path, token):
                 return reply
             if not is_management_token(call.parts.server, token):  # our old state may accept a deleted token

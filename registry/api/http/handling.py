@@ -31,6 +31,7 @@ from ...replica.port import Log
 from ...replica.writer import Entropy, Writer
 from .errors import BadRequest
 from .query import Query
+from .request_token import RequestToken
 from .respond import Reply, json_reply
 
 if TYPE_CHECKING:  # an agent does not load these
@@ -64,6 +65,7 @@ if TYPE_CHECKING:  # an agent does not load these
     from ...rollouts.experiments.injections import Injections
     from ...rollouts.watch.runner import Watches
     from ...ui.prometheus import Prometheus
+    from ..review import Review
 
 AGENT_NODE = "agent-node"
 """The query parameter in which an agent names its node. Any client can send it, so it grants no right."""
@@ -235,6 +237,8 @@ class Call(Struct, frozen=True):
     source: str = ""  # the client's address, as the key for per-client limits
     is_local: bool = False  # the client is a program on this machine
     is_current: bool = False  # the server has caught up with the leader for this request
+    token: RequestToken = RequestToken()
+    review: Review | None = None  # on a `reviewed` route
 
     @property
     def node(self) -> str:

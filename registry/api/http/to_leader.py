@@ -64,6 +64,8 @@ async def _forward(parts: Dependencies, request: Request, secret: str, body: byt
     assert leader is not None  # for the type checker
     sent = CIMultiDict(request.headers)
     sent.update(token_header(secret))  # may be this server's default token
-    response = await leader.forward_http(request.method, request.raw_path, sent, body)
+    url = request.rel_url
+    target = url.without_query_params("token").raw_path_qs if "token" in url.query else request.raw_path
+    response = await leader.forward_http(request.method, target, sent, body)
     headers = dict(response.headers)
     return Reply(response.status, response.body, headers.pop("Content-Type", ""), headers)

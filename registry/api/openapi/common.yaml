@@ -30,10 +30,11 @@ codes: |
   | `invalid_peer_name` | A peering cannot have this name. | |
   | `needs_override` | A safeguard has refused the request, and an option overrides it. | `option`: the field or parameter; `problem`: the text without its remedy |
   | `no_leader` | The cluster has no leader, or the text says why this server cannot use it. The request had no effect. | |
+  | `not_accepted` | A write would do more than it names. The text lists what. | `accept`: the id that accepts exactly that; `problem`: the start of the list, but not for an apply |
   | `not_found` | The object does not exist. For an ACL token, the status may be 403, as in Consul. | |
   | `not_saved` | The change is in force at the agent, but not on its disk. A registration gets this code with status 200. | |
   | `permission_denied` | The token lacks a right. | `name`: what the right is on, if the token may know |
-  | `restore_refused` | A restore would harm access. The text lists how. | |
+  | `restore_refused` | Nobody could manage the cluster after a restore. | |
   | `token_revoked` | A rotation names a management token that was revoked. | |
   | `token_unknown` | The token does not exist, or does not work here. | `peer`: the cluster that issued it, if another |
   | `unknown_endpoint` | This version has no such path. | |

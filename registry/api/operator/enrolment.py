@@ -12,6 +12,7 @@ from weft.formats.json_body import Undecodable
 from weft.formats.reader import seconds
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.agent.v1.agent_pb2 import JoinRequest
+from weft.pb.catalog.v1.loss_pb2 import Receipt
 from weft.protocol.node_names import to_node_name, to_node_prefix
 
 from ...catalog import rules
@@ -20,6 +21,7 @@ from ...catalog.tables.join_tokens import WATCH_JOIN_TOKENS, JoinToken, delete_j
 from ...catalog.tables.leaves import leaves_of
 from ...catalog.tables.members import MEMBERS, WATCH_MEMBERS, Member, agent_leaf_key, has_left, remove_agent
 from ...identity.join_secrets import live_tokens
+from .. import review
 from ..catalog.common_parameters import NODE
 from ..http import parameters
 from ..http.declare import Routes
@@ -106,7 +108,8 @@ async def delete(call: Call) -> Reply:
     Agents that used it stay members.
     """
     token_id = call.require_name("Missing join token ID")
-    await call.parts.writer.propose(lambda stamp: delete_join_token(stamp, token_id))
+    receipt = Receipt(kind="join-token", names=[token_id], is_deletion=True)
+    await review.propose(call, lambda stamp: delete_join_token(stamp, token_id), receipt)
     return call.json(True)
 
 
@@ -152,7 +155,7 @@ def _render_member(state: State, row: Member) -> answers.JoinedAgent:
     }
 
 
-@ROUTES.add("DELETE /v1/operator/agent/{node}", IN_HANDLER, _Gone, _MAY_REMOVE, NODE)
+@ROUTES.add("DELETE /v1/operator/agent/{node}", IN_HANDLER, _Gone, _MAY_REMOVE, NODE, review.reviewed)
 async def remove_member(call: Call) -> Reply:
     """Remove an agent.
 
@@ -165,7 +168,11 @@ async def remove_member(call: Call) -> Reply:
         node = member.node
     if not (member and member.accessor_id and member.accessor_id == call.caller.accessor_id):
         OPERATOR_WRITE.check(call.caller, node, node)
-    await call.parts.writer.propose(lambda stamp: remove_agent(stamp, node))
+    if member:
+        receipt = Receipt(kind="agent", names=[node], is_deletion=True)
+        await review.propose(call, lambda stamp: remove_agent(stamp, node), receipt)
+    else:  # an agent that was reaped may still come back
+        await call.parts.writer.propose(lambda stamp: remove_agent(stamp, node))
     return call.json(True)
 
 

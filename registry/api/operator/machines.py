@@ -4,16 +4,21 @@ from typing import Annotated, TypedDict
 
 from weft.answers import operator as answers
 from weft.answers.marks import Limit
+from weft.pb.catalog.v1.command_pb2 import Command
+from weft.pb.catalog.v1.loss_pb2 import Receipt
 from weft.protocol.node_names import find_node
 
+from ...catalog.command import Stamp
 from ...catalog.cross_table.machine_lists import CHANGED, change_machine, instances_of
 from ...catalog.servers import SERVER_SERVICE, is_server_node, server_rows
 from ...catalog.state import State
 from ...catalog.tables.holders import instance_names
+from ...catalog.tables.losses import RECEIPTS
 from ...catalog.tables.machines import ENTRIES_MAX, MACHINES, WATCH_MACHINES, check_entries, entries_of
 from ...catalog.tables.members import MEMBERS, WATCH_MEMBERS
 from ...catalog.tables.registrants import REGISTRANTS
 from ...catalog.tables.services import watch_service
+from .. import review
 from ..catalog.common_parameters import NODE
 from ..http.cas import CAS, apply_cas
 from ..http.declare import Routes
@@ -25,6 +30,8 @@ from ..http.permission import (
     OPERATOR_READ,
 )
 from ..http.respond import Reply
+
+_KIND = "machine"  # of a receipt
 
 ROUTES = Routes("operator")
 Entries = Annotated[list[Annotated[str, Limit(None)]], Limit(ENTRIES_MAX)]
@@ -49,7 +56,16 @@ def list_machines(reading: ReadRequest) -> ReadResult:
     return read_result(found, [_render(state, node) for node in found.rows])
 
 
-@ROUTES.add("PUT /v1/operator/machine/{node}", ACL_WRITE, answers.MachineChange, NODE, CAS, _UNKNOWN, _STALE)
+@ROUTES.add(
+    "PUT /v1/operator/machine/{node}",
+    ACL_WRITE,
+    answers.MachineChange,
+    NODE,
+    CAS,
+    _UNKNOWN,
+    _STALE,
+    review.reviewed,
+)
 async def change(call: Call, body: MachineRequest) -> Reply:
     """Change the services that a machine may run.
 
@@ -62,12 +78,21 @@ async def change(call: Call, body: MachineRequest) -> Reply:
         raise BadRequest(f"{min(both)} is in both Add and Remove")
     apply_cas(call, "machine's list", MACHINES, node)
     before = call.parts.log.view()
-    result = await call.parts.writer.propose(
-        lambda stamp: change_machine(stamp, node, add, remove, call.caller.accessor_id)
-    )
-    revoked = instances_of(before, node, set(remove).intersection(entries_of(before, node)))
+
+    def build(stamp: Stamp) -> Command:
+        return change_machine(stamp, node, add, remove, call.caller.accessor_id)
+
+    listed = entries_of(before, node)
+    known = [entry for entry in remove if entry in listed or (_KIND, f"{node}/{entry}") in before[RECEIPTS]]
+    if known:
+        receipt = Receipt(kind=_KIND, names=[f"{node}/{entry}" for entry in known])
+        result = await review.propose(call, build, receipt)
+    else:
+        result = await call.parts.writer.propose(build)
+    revoked = instances_of(before, node, set(remove).intersection(listed))
     shown: answers.MachineChange = {
         **_render(call.parts.log.view(), node),
+        "Unknown": [entry for entry in remove if entry not in known],
         "Changed": result.value == CHANGED,
         "Revoked": instance_names(before, [(node, service_id) for service_id in revoked]),
         "WorkingTokens": _working_tokens(call, before, node, revoked),

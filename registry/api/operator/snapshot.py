@@ -16,7 +16,11 @@ from ...backup.restore import RestoreRequest
 from ...backup.revived import Secret
 from ...backup.snapshot_saver import create_archive, record_backup_time
 from ...catalog.tables.last_backup import LAST_BACKUP
+from ...catalog.tables.last_restore import LAST_RESTORE
+from ...catalog.tables.losses import ANY, Loss
 from ...cluster.errors import ArchiveInvalid
+from ...effects.effect import Effect
+from .. import review
 from ..connect.external_ca import restore_warnings
 from ..http import parameters
 from ..http.declare import Routes
@@ -38,15 +42,12 @@ ROUTES = Routes("operator")
 _REPLACE = parameters.boolean(
     "replace-cluster", "Let the archive of another cluster replace a cluster that is in use."
 )
-_WIDEN = parameters.boolean(
-    "accept-widening", "Restore even if that widens intentions, exports, policies or logins."
-)
 _REVIVE = parameters.boolean(
     "revive-secrets",
     "Bring back the tokens, credentials, join tokens and agents that were revoked after the snapshot.",
 )
 _REPORT = parameters.boolean("report", "Say what the restore did to access.")
-_RESTORING = (_REPLACE, _WIDEN, _REVIVE, _REPORT, WARNS, CONFLICT)
+_RESTORING = (_REPLACE, review.ACCEPT, _REVIVE, _REPORT, WARNS, CONFLICT, review.reviewed)
 _Archive = Annotated[bytes, Media(ARCHIVE_TYPE), "The archive."]
 _Restored = Annotated[Text | answers.Restored, "Empty, unless `report` is set."]
 
@@ -66,14 +67,20 @@ async def save(call: Call) -> Reply:
 
 @ROUTES.add("PUT /v1/snapshot", ACL_WRITE, _Restored, *_RESTORING, needs=Requires.UPLOAD)
 async def restore(call: Call, body: Annotated[Binary, "The archive."]) -> Reply:
-    """Restore a snapshot."""
+    """Restore a snapshot.
+
+    Unless `accept` fits, it refuses to widen access or revive a secret, and with `effect` to end an instance
+    or agent.
+    """
     request = RestoreRequest(
         call.caller.accessor_id,
         replaces_cluster=_REPLACE.of(call.query),
-        accepts_widening=_WIDEN.of(call.query),
+        accepted=review.ACCEPT.of(call.query),
         revives_secrets=_REVIVE.of(call.query),
+        may_end=not review.review_of(call).is_asked,
     )
     report = _REPORT.of(call.query)
+    was_restored = bool(call.parts.log.view()[LAST_RESTORE])
     records = await _receive_records(call.upload)  # `body` is empty, because it is streamed
     shared = call.parts.server.secrets.current()
     before = call.parts.log.view()
@@ -82,15 +89,18 @@ async def restore(call: Call, body: Annotated[Binary, "The archive."]) -> Reply:
     if copy.problem:
         warnings.append(f"the server has no copy of the replaced state: {copy.problem}")
     headers = warning_header(warnings)
+    access, revived, still_revoked, lost, _ = effects or Effects(Effect(), [], [], [], locks_out=False)
+    if was_restored and not (access.gains or access.losses or access.ends):  # it may repeat that restore
+        access = Effect(to_confirm=Loss(services=frozenset([ANY]), tokens=frozenset([ANY])))
+    review.add_effect(call, access)
     if not report:
         return Reply(headers=headers)
-    widenings, revived, still_revoked, lost, _ = effects or Effects([], [], [], [], locks_out=False)
     answer = answers.Restored(
         Known=effects is not None,
         Count=len(revived),
         Revived=_render_secrets(revived),
         StillRevoked=_render_secrets(still_revoked),
-        Widened=widenings[:LISTED_MAX],
+        Widened=list(map(str, access.gains[:LISTED_MAX])),
         Lost=_render_secrets(lost),
         ReplacedFile=copy.file,
         Server=call.parts.agent.node.name,

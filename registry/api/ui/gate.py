@@ -1,17 +1,17 @@
 """The first stop of a request from a browser or a reverse proxy.
 
 The gate serves the UI's files. It turns any other request into one that a program could have sent: without
-the proxy's prefix, and with a token in place of the session. Nothing behind the gate reads cookies.
+the proxy's prefix, and with its session apart. Nothing behind the gate reads cookies.
 """
+
+from contextlib import suppress
 
 from aiohttp import web
 from multidict import CIMultiDict
 from yarl import URL
 
 from ...acl.browser_sessions import SessionParts
-from ...catalog.tables.acl_tokens import ANONYMOUS_SECRET
 from ...identity.errors import TokenUnknown
-from ...identity.management import extract_token
 from ...ui.settings import UiSettings
 from ..http.current_caller import caller_for_token
 from ..http.errors import Forbidden, NotFound, SessionEnded
@@ -19,6 +19,7 @@ from ..http.handling import Dependencies
 from ..http.loopback_guard import check_host, check_host_and_origin, check_origin
 from ..http.origin import FORWARDED_FOR, is_plain_http
 from ..http.request import Request
+from ..http.request_token import Browser
 from . import files, session_names
 
 SESSION_HEADER = "X-Weft-Session"
@@ -37,12 +38,17 @@ class BrowserGate:
             {address.prefix for address in settings.addresses} - {""}, key=len, reverse=True
         )
 
-    def check(self, request: Request) -> None:
+    async def check(self, request: Request, secret: str = "") -> None:
         """Raises Forbidden for a request from another site's page. Over TLS, only writes are checked. Also
         refuses remote plain HTTP unless ACLs deny by default. A server checks this even if an agent has,
         because the agent's copy of the default policy may be stale."""
-        if is_plain_http(request.headers) and self._parts.default_policy != "deny":
-            raise Forbidden("Plain HTTP is served only while ACLs deny by default: use HTTPS or 127.0.0.1")
+        if is_plain_http(request.headers):
+            with suppress(TokenUnknown):  # an agent learns the default policy with a token's rights
+                await caller_for_token(self._parts, secret)
+            if self._parts.default_policy != "deny":
+                raise Forbidden(
+                    "Plain HTTP is served only while ACLs deny by default: use HTTPS or 127.0.0.1"
+                )
         if not request.secure:
             check_host_and_origin(request.headers, self._hosts, self._origins)
         elif request.method not in _READS:
@@ -54,9 +60,11 @@ class BrowserGate:
         is_browser = SESSION_HEADER in headers or "Cookie" in headers or "Origin" in headers
         return is_browser or not request.path.startswith("/v1/") or self._is_proxied(request)
 
-    async def serve_or_rewrite(self, request: web.BaseRequest) -> web.BaseRequest | web.Response:
-        """Returns a response (a UI file or a redirect), or else the request rewritten for the API. Raises
-        ApiError, TokenUnknown, NoServers."""
+    async def serve_or_rewrite(
+        self, request: web.BaseRequest
+    ) -> tuple[web.BaseRequest, Browser | None] | web.Response:
+        """Returns a UI file or a redirect, or else the request rewritten for the API, and whether it is a
+        browser's. Raises ApiError, TokenUnknown, NoServers."""
         if request.path in self._prefixes:
             return files.redirect(request, f"{request.rel_url.name}/")
         request = self._strip_prefix(request)
@@ -64,7 +72,7 @@ class BrowserGate:
             return await self._serve_file(request)
         if request.path == "/" and self._is_enabled and "text/html" in request.headers.get("Accept", ""):
             return await self._serve_file(request)
-        return request.clone(headers=await self._api_headers(request))
+        return await self._for_api(request)
 
     def _strip_prefix(self, request: web.BaseRequest) -> web.BaseRequest:
         url = request.rel_url
@@ -79,34 +87,30 @@ class BrowserGate:
         if not self._is_enabled:
             raise NotFound("The web UI is disabled: start this process without --no-ui\n")
         if not _is_navigation(request):
-            self.check(request)
+            await self.check(request)
         elif not request.secure:
             check_host(request.headers, self._hosts)
         return await files.serve(request)
 
-    async def _api_headers(self, request: web.BaseRequest) -> CIMultiDict[str]:
+    async def _for_api(self, request: web.BaseRequest) -> tuple[web.BaseRequest, Browser | None]:
         headers = copy_headers(request)
         key = headers.popall(SESSION_HEADER, [""])[0]
         cookies = _session_cookies(headers.popall("Cookie", []))
         is_proxied = self._is_proxied(request)
-        # Give these requests an explicit token, anonymous if need be. Otherwise they would get the default
-        # token, which is meant for this machine's programs.
+        browser = Browser() if key or cookies or is_proxied else None
         if key == SIGNED_OUT:
-            headers["X-Consul-Token"] = headers.get("X-Consul-Token") or ANONYMOUS_SECRET
+            headers.popall("Authorization", None)  # a reverse proxy may add its own
         elif key:
-            token = SessionParts(key, cookies.get(session_names.cookie_name(key), "")).token
+            browser = Browser(SessionParts(key, cookies.get(session_names.cookie_name(key), "")).token)
             if (request.method, request.path) != ("DELETE", session_names.PATH):
-                await self._verify_session(token)
-            headers["X-Consul-Token"] = token
-        elif cookies or is_proxied:
-            headers["X-Consul-Token"] = extract_token("", headers) or ANONYMOUS_SECRET
+                await self._verify_session(browser.session)
         if is_proxied:
             headers.add(FORWARDED_FOR, "unknown")  # the proxy's users are not programs of this machine
         if "Origin" in headers:
             headers[session_names.SCHEME_HEADER] = (
                 "https" if headers["Origin"].startswith("https:") else "http"
             )
-        return headers
+        return request.clone(headers=headers), browser
 
     async def _verify_session(self, token: str) -> None:
         """Raises SessionEnded (401) for an invalid session. An agent cannot leave this check to a server,

@@ -11,7 +11,6 @@ from ...catalog.cross_table.acl import delete_acl
 from ...catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR
 from ...catalog.tables.ui_sessions import SignOut, end_ui_session
 from ...identity.errors import TokenUnknown
-from ...identity.management import extract_token
 from ...replica.audit_context import AUDIT_TRAIL
 from ..acl.context import latest_state, require_acls
 from ..acl.login import token_for_bearer
@@ -75,7 +74,7 @@ async def sign_out(call: Call) -> Reply:
     It removes the cookie, and revokes the token if the sign-in created it.
     """
     authenticator = require_acls(call)
-    token = extract_token("", call.headers)
+    token = call.token.sent
     session = authenticator.session(token)
     halves = split_session_token(token)
     if session and (accessor_id := await _resolve_accessor_id(call, token)):

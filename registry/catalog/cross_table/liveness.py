@@ -42,8 +42,10 @@ def alive_report(node: str, row: Node | None, *, is_ephemeral: bool = False) -> 
     )
 
 
-def silent_report(member: Member) -> enrolment_pb2.AgentReport:
-    return _report(member, enrolment_pb2.AgentReport.SILENT)
+def silent_report(member: Member, *, has_stopped: bool = False) -> enrolment_pb2.AgentReport:
+    report = _report(member, enrolment_pb2.AgentReport.SILENT)
+    report.has_stopped = has_stopped
+    return report
 
 
 def dead_report(member: Member) -> enrolment_pb2.AgentReport:
@@ -90,7 +92,7 @@ def _apply_report(draft: Draft, report: enrolment_pb2.AgentReport) -> bool:
     if report.expected_index != member.indexes.modify:
         return False  # the agent has reconnected or joined again since the report
     if report.verdict == enrolment_pb2.AgentReport.SILENT:
-        return _mark_unreachable(draft, member)
+        return _mark_unreachable(draft, replace(member, has_stopped=report.has_stopped))
     if report.verdict == enrolment_pb2.AgentReport.DEAD and report.is_ephemeral:
         draft.put(MEMBERS, replace(member, is_dead=True))
         return True
@@ -112,7 +114,8 @@ def _mark_alive(draft: Draft, member: Member, report: enrolment_pb2.AgentReport)
             put_node(draft, row)
         except InvalidCommand:
             return False  # one agent's invalid node must not undo the reports about other agents
-    draft.put(MEMBERS, replace(member, silent_ms=0, is_ephemeral=report.is_ephemeral, is_dead=False))
+    alive = replace(member, silent_ms=0, is_ephemeral=report.is_ephemeral, is_dead=False, has_stopped=False)
+    draft.put(MEMBERS, alive)
     draft.put(CHECKS, _serf_health_check(member.node, PASSING, NODE_ALIVE_OUTPUT))
     return True
 

@@ -60,6 +60,7 @@ class Member:
     is_ephemeral: bool = False
     is_dead: bool = False
     spelling: str = ""
+    has_stopped: bool = False  # the silent agent has stopped in order, so it has forgotten all tokens
     indexes: Indexes = NO_INDEXES
 
     def replaces(self, old: Member | None) -> bool:

@@ -98,6 +98,21 @@ def exported_to(state: State, role_ids: tuple[str, ...]) -> list[str]:
     return sorted({export.peer for role in role_ids for export in state[EXPORTS_BY_ROLE].prefix((role,))})
 
 
+def peers_with_token(state: State, row: Token) -> set[str]:
+    """Returns the peers to which the token may have been exported. A local token has none.
+
+    Includes past exports, because a disconnected peer may have missed their removal.
+    """
+    if row.local:
+        return set()
+    was_updated = row.indexes.modify != row.indexes.create
+    exports = (
+        export for export in state[ROLE_EXPORTS].values() if was_updated or export.role in row.grants.roles
+    )
+    former = (export for export in state[FORMER_EXPORTS].values() if row.indexes.create < export.index)
+    return {export.peer for export in exports} | {export.peer for export in former}
+
+
 def shares_roles(state: State, peer: str) -> bool:
     return state[ROLE_EXPORTS].has_prefix((peer,)) or (peer,) in state[ROLE_IMPORTS]
 

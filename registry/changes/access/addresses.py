@@ -60,7 +60,7 @@ def diff_egress(states: States) -> Iterator[Finding | None]:
             text = "this opens the egress allow-list to all ports or services for"
             yield Finding(Level.WARNING, text, grant.host)
         else:
-            yield Finding(Level.OPENED, "this allows egress to", grant.host)
+            yield Finding(Level.OPENED, "this allows egress to", grant.host, opposite="this ends egress to")
 
 
 def _grants_by_host(entry: Egress) -> Steps[_GrantsByHost]:

@@ -48,6 +48,16 @@ def access_changes(
     return findings
 
 
+def entry_gains(states: States, keys: Collection[EntryKey], default_allow: bool) -> Steps[list[Finding]]:
+    findings = yield from access_changes(*states, keys, default_allow)
+    return [finding for finding in findings if finding.level is not Level.STRICTER]
+
+
+def has_guards(kind: str) -> bool:
+    """Whether config entries of this kind can change who may reach what."""
+    return kind in KINDS and any(_sort_by_guard([(kind, "")]))
+
+
 def _sort_by_guard(keys: Collection[EntryKey]) -> tuple[Guarding, list[EntryKey]]:
     """Groups entry keys by the kinds of guard that their fields can affect.
 

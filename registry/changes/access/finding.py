@@ -28,15 +28,32 @@ class Level(Enum):
 
 
 class Finding(NamedTuple):
-    """One way in which a config change alters who may reach what. Its message is `text`, then `subject`.
+    """One way in which a change alters who may reach what. Its message is `text`, then `subject`.
 
-    It is visible with read access to the intentions of `service`, or with mesh:read if `service` is "".
+    It is visible with read access to the intentions of `service`. Without one, `right` names what must be
+    readable. `opposite` is the text for the reverse change, or "" if that takes nothing away.
     """
 
     level: Level
     text: str
     subject: str
     service: str = ""
+    right: str = "mesh"
+    opposite: str = "this restricts"
+    gateway: str = ""  # which enforces it, in place of the service's proxies
+    lifts: EntryKey | None = None  # the entry whose deny or permissions stop deciding
+
+    def __str__(self) -> str:
+        return f"{self.text} {self.subject}".rstrip()
+
+    @property
+    def enforcer(self) -> str:
+        return self.gateway or self.service or "*"
+
+
+def weakenings(findings: Iterable[Finding]) -> list[Finding]:
+    """Returns the findings that lift a restriction: a guard, or a deny, even if the default denies too."""
+    return [found for found in findings if found.lifts or (found.level is Level.WARNING and found.opposite)]
 
 
 def describe_lost_guard(guard: Guard, now: Guards) -> str:
@@ -58,7 +75,7 @@ def format_findings(findings: Iterable[Finding], *levels: Level) -> list[str]:
     for finding in findings:
         if finding.level in levels:
             subjects_by_text.setdefault(finding.text, {})[finding.subject] = None
-    return [f"{text} {_list_some(list(subjects))}" for text, subjects in subjects_by_text.items()]
+    return [f"{text} {_list_some(list(subjects))}".rstrip() for text, subjects in subjects_by_text.items()]
 
 
 def _list_some(subjects: list[str]) -> str:

@@ -23,18 +23,23 @@ from .matches import may_overlap
 
 def diff_gateways(states: States, guarding: Guarding) -> Iterator[Finding | None]:
     for kind, name in _affected_gateways(states, guarding):
-        before = yield from compile_gateway(states.before, kind, name)
-        after = yield from compile_gateway(states.after, kind, name)
-        yield from _new_inherited_guards(before, after, name)
-        yield from diff_clients(before.ingress, after.ingress, name)
-        old = RuleTable(before)
-        new = RuleTable(after)
-        for site in sorted(old.sites | new.sites):
-            place = f"{name if site.host == '*' else site.host}:{site.port}"
-            yield from _diff_vouched_headers(old.rules(site), new.rules(site), place)
-            yield from _diff_rules(old, new, site, place)
-            yield from _new_bypasses(old, new, site, place)
-            yield from unguarded_rewrites(old, new, site, place)
+        for finding in _diff_gateway(states, kind, name):
+            yield finding and finding._replace(gateway=name)
+
+
+def _diff_gateway(states: States, kind: str, name: str) -> Iterator[Finding | None]:
+    before = yield from compile_gateway(states.before, kind, name)
+    after = yield from compile_gateway(states.after, kind, name)
+    yield from _new_inherited_guards(before, after, name)
+    yield from diff_clients(before.ingress, after.ingress, name)
+    old = RuleTable(before)
+    new = RuleTable(after)
+    for site in sorted(old.sites | new.sites):
+        place = f"{name if site.host == '*' else site.host}:{site.port}"
+        yield from _diff_vouched_headers(old.rules(site), new.rules(site), place)
+        yield from _diff_rules(old, new, site, place)
+        yield from _new_bypasses(old, new, site, place)
+        yield from unguarded_rewrites(old, new, site, place)
 
 
 def _affected_gateways(states: States, guarding: Guarding) -> Iterator[EntryKey]:
@@ -63,7 +68,7 @@ def _new_inherited_guards(before: Gateway, after: Gateway, gateway: str) -> Iter
             for guard in missing_guards(route.guards, after.guards.common_guards(name)):
                 if guard not in known:
                     text = f"at gateway {gateway}, {guard} also applies to"
-                    yield Finding(Level.WARNING, text, f"a route of {name}", without_port(name))
+                    yield Finding(Level.WARNING, text, f"a route of {name}", without_port(name), opposite="")
         yield None
 
 
@@ -79,7 +84,8 @@ def _diff_vouched_headers(was: Sequence[Rule], now: Sequence[Rule], place: str) 
     for header in sorted(old - new):
         yield Finding(Level.WARNING, f"this lets clients send their own {header} at", place)
     for header in sorted(new - old):
-        yield Finding(Level.OPENED, f"rules and routers no longer see a client's own {header} at", place)
+        text = f"rules and routers no longer see a client's own {header} at"
+        yield Finding(Level.OPENED, text, place, opposite="")
 
 
 def _diff_rules(old: RuleTable, new: RuleTable, site: Site, place: str) -> Iterator[Finding | None]:
@@ -152,7 +158,7 @@ def _diff_rule(old: Rule | None, new: Rule, before: RuleTable, place: str) -> It
             if guard not in old_guards:  # the gateway's own are reported above
                 yield Finding(Level.WARNING, describe_lost_guard(guard, backend.guards), subject)
         if not any(other.selection == backend.selection for other in former):
-            yield Finding(Level.OPENED, "this publishes", subject)
+            yield Finding(Level.OPENED, "this publishes", subject, opposite="this stops publishing")
 
 
 def _has_same_paths(old: Rule, new: Rule) -> bool:

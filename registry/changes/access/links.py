@@ -1,4 +1,4 @@
-"""What a change does to the TLS between egress gateways and the services behind them."""
+"""What a change does to the services behind egress gateways, and to the TLS on the way there."""
 
 from collections.abc import Iterable, Iterator
 
@@ -10,7 +10,7 @@ from .finding import Finding, Level, States
 
 
 def diff_links(states: States, keys: Iterable[EntryKey]) -> Iterator[Finding | None]:
-    """Reports each service behind an egress gateway whose CAFile the change replaces or removes.
+    """Reports each service that comes behind an egress gateway, or whose CAFile is replaced or removed.
 
     A removed SNI is not reported: the gateway then verifies the instance's address, which is no weaker.
     """
@@ -23,9 +23,15 @@ def diff_links(states: States, keys: Iterable[EntryKey]) -> Iterator[Finding | N
     }
     for name in sorted(names):
         old, new = (find_egress_link(state, name) for state in states)
-        if old and new and old.service.ca_file not in ("", new.service.ca_file):
-            if new.service.ca_file:
-                yield Finding(Level.OPENED, f"the gateway {new.gateway} trusts another CAFile for", name)
-            else:
-                yield Finding(Level.WARNING, f"this removes TLS between the gateway {new.gateway} and", name)
+        if new:
+            link = Finding(Level.OPENED, "", name, gateway=new.gateway)
+            if not old or old.gateway != new.gateway:
+                text = f"the gateway {new.gateway} now leads to"
+                yield link._replace(text=text, opposite=f"the gateway {new.gateway} no longer leads to")
+            if old and old.service.ca_file not in ("", new.service.ca_file):
+                if new.service.ca_file:
+                    yield link._replace(text=f"the gateway {new.gateway} trusts another CAFile for")
+                else:
+                    text = f"this removes TLS between the gateway {new.gateway} and"
+                    yield link._replace(level=Level.WARNING, text=text)
         yield None

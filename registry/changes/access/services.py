@@ -28,13 +28,25 @@ def diff_services(states: States, guarding: Guarding, default_allow: bool) -> It
         yield None
     for _, name in guarding[Guards.PLAINTEXT]:
         if is_permissive(states.after, name) and not is_permissive(states.before, name):
-            yield Finding(Level.WARNING, "this admits callers without an identity to", name, name)
+            text = "this admits callers without an identity to"
+            yield Finding(Level.WARNING, text, name, name, opposite="this ends plaintext calls to")
+    if guarding[Guards.EXPORT]:
+        yield from _new_exports(states)
     for service, sources in _affected_callers(states, guarding).items():
         peers = peer_targets(states.after, service)
         callers = sources if sources is not None else _callers(states, service)
         for caller in sorted(callers):
             yield from _diff_caller(states, caller, service, peers, default_allow)
             yield None
+
+
+def _new_exports(states: States) -> Iterator[Finding]:
+    """An export shows a peer the service's instances, even if no intention lets it call them."""
+    present = consumers(states.before)
+    for service, peers in consumers(states.after).items():
+        for peer in sorted(peers.difference(present.get(service, ()), present.get(WILDCARD, ()))):
+            subject = f"{service} to {peer}"
+            yield Finding(Level.OPENED, "this exports", subject, service, opposite="this stops exporting")
 
 
 def _affected_callers(states: States, guarding: Guarding) -> dict[str, set[str] | None]:
@@ -99,15 +111,17 @@ def _diff_ports(states: States, service: str) -> Iterator[Finding]:
     found = {}
     for port in sorted(guarded_ports(states.before, service) | guarded_ports(states.after, service)):
         old, new = (port_guards(port_rules(state, service, port)) for state in states)
-        found[port] = list(diff_guards(old, new))
-    return _findings_by_port(found, service, service)
+        found[port] = [Finding(level, text, service, service) for level, text in diff_guards(old, new)]
+    return _findings_by_port(found)
 
 
 def _diff_caller(
     states: States, caller: str, service: str, peers: list[str], default_allow: bool
 ) -> Iterator[Finding]:
     was, now = (check(state, caller, service, default_allow=default_allow).rows.intention for state in states)
-    found: dict[str, list[tuple[Level, str]]] = {}
+    allows = Finding(Level.OPENED, "this allows", f"{caller} → {service}", service, opposite="this denies")
+    written = (ServiceIntentions.KIND, was.destination) if was else None
+    found: dict[str, list[Finding]] = {}
     for port in sorted(
         guarded_ports(states.before, service, was) | guarded_ports(states.after, service, now)
     ):
@@ -119,17 +133,32 @@ def _diff_caller(
                 continue
             is_plain_allow = isinstance(guard, Denial) and _overrides_default_deny(states.before, was, now)
             if is_plain_allow or guard == NOT_EXPORTED:
-                found[port].append((Level.OPENED, "this allows"))
+                found[port].append(allows)
             else:
-                found[port].append((Level.WARNING, describe_lost_guard(guard, new)))
+                opposite = allows.opposite if isinstance(guard, Denial) else "this restricts"
+                text = describe_lost_guard(guard, new)
+                found[port].append(
+                    allows._replace(level=Level.WARNING, text=text, opposite=opposite, lifts=written)
+                )
+        if was and has_denial(new) and _is_dropped_deny(was, states.after):
+            text = "this removes a deny, so that only a wider rule denies"
+            found[port].append(allows._replace(text=text, lifts=written))
 
         is_local = "@" not in caller
         is_newly_by_default = has_denial(new) and not now and (was or not has_denial(old))
         if is_local and is_newly_by_default:  # a written deny holds there too
             for peer in peers:
                 text = f"routes or fail-over lead to {peer}, where the default does not deny"
-                found[port].append((Level.WARNING, text))
-    return _findings_by_port(found, f"{caller} → {service}", service)
+                found[port].append(allows._replace(level=Level.WARNING, text=text, opposite=""))
+    return _findings_by_port(found)
+
+
+def _is_dropped_deny(row: Intention, after: State) -> bool:
+    own = f"@{after.datacenter.lower()}"  # an apply translates a source of this peer into a local one
+    sources = row.source, row.source.removesuffix(own)
+    return row.action == "deny" and all(
+        (row.destination, source) not in after[INTENTIONS] for source in sources
+    )
 
 
 def _overrides_default_deny(before: State, was: Intention | None, now: Intention | None) -> bool:
@@ -144,14 +173,9 @@ def _overrides_default_deny(before: State, was: Intention | None, now: Intention
     return is_new and (was is None or (was.source_name == WILDCARD and not was.permissions_json))
 
 
-def _findings_by_port(
-    found: dict[str, list[tuple[Level, str]]], subject: str, service: str
-) -> Iterator[Finding]:
-    """Turns the (level, text) results of each port into findings.
-
-    A named port omits the results that the default port ("") has too.
-    """
+def _findings_by_port(found: dict[str, list[Finding]]) -> Iterator[Finding]:
+    """Adds the port to each subject. A named port omits what the default port ("") has too."""
     for port, own in found.items():
-        for level, text in own:
-            if not port or (level, text) not in found[""]:
-                yield Finding(level, text, with_port(subject, port), service)
+        for finding in own:
+            if not port or finding not in found[""]:
+                yield finding._replace(subject=with_port(finding.subject, port))

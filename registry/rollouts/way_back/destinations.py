@@ -106,6 +106,12 @@ def find_move(before: State, after: State, keys: Collection[EntryKey], harmed: s
     return move
 
 
+def has_destination(state: State, service: str) -> bool:
+    """Whether an instance can serve some of the calls that match no special route."""
+    shares = _shares_by_route(state, service)[_DEFAULT_ROUTE]
+    return any(share and place.can_serve(state) for place, share in shares.items())
+
+
 def _shares_by_route(state: State, service: str) -> dict[str, Shares]:
     """Returns where the calls of each route end. Routes go by their match, because positions shift."""
     chain = chain_of(state, service)

@@ -13,6 +13,7 @@ from tests.support.other_programs.etcd import running_etcd
 from tests.support.processes import free_port
 from tests.support.real_processes.released import SECOND_RELEASE, released_weft
 from tests.support.real_processes.servers import TOKEN, LoopbackServers, Process, Server, running_servers
+from tests.support.refusals import id_in
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft_cli.program import run
@@ -176,7 +177,10 @@ def test_rotations_reach_every_server_and_revoked_secrets_stay_revoked(site):
     site.server_token(first, stale.name)
     fourth.start()
     site.until_voters(first, 4)
-    site.weft(first, "snapshot", "restore", site.folder / "old.snap")
+    restore = "snapshot", "restore", site.folder / "old.snap"
+    refused = site.weft(first, *restore, code=1)
+    assert "this removes the agent of vm4" in refused
+    site.weft(first, *restore, "--accept", id_in(refused))
     for server in (first, second, third, fourth):
         assert 200 not in {status_of(server, it) for it in revoked}
         until_works(server, text(site.token))

@@ -13,6 +13,7 @@ import aiohttp
 
 from tests.e2e.rows.header_driven_app import RowApp
 from tests.support.real_processes.dev_mesh import DevMesh, Member, in_thread
+from tests.support.refusals import id_in
 from tests.support.waiting import until
 from weft_cli.program import run
 
@@ -114,6 +115,8 @@ class Shop:
         out, err = io.StringIO(), io.StringIO()
         with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
             code = run([*arguments, "--http-addr", self.mesh.registry.http])
+        if code and "--accept" not in arguments and (accept := id_in(err.getvalue())):
+            return self.weft(*arguments, "--accept", accept)  # a test puts older entries back
         assert code == 0, err.getvalue()
         return out.getvalue()
 

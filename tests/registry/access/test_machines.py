@@ -22,6 +22,7 @@ from registry.identity.credentials import authenticate
 from registry.identity.errors import Unauthenticated
 from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, guarded_registry
 from tests.support.control_plane.local_agent import joined_agent, quick_leases
+from tests.support.refusals import id_in
 from tests.support.waiting import until
 from weft.identity.credential import Credential, secret_digest
 from weft.kernel.files import read_token, write_private
@@ -185,6 +186,8 @@ async def test_restore_revives_no_local_secret(site, query):
     await site.change(Remove=["web"])
     await site.change(Add=["web"])
     current = await site.secret("web")
+    if query:
+        query += "&accept=" + id_in((await site.server.call("PUT", f"/v1/snapshot{query}", archive))[-1])
     await site.server.told("PUT", f"/v1/snapshot{query}", archive)
     assert (await site.runs(revoked), await site.runs(current)) == (False, True)
 

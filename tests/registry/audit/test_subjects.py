@@ -12,6 +12,7 @@ from weft.pb.catalog.v1.txn_pb2 import Txn
 STAMP = Stamp(1, b"r" * 16)
 NAMELESS = {
     "init_cluster",
+    "note_confirmed",
     "set_roots",
     "expire",
     "configure_ca",

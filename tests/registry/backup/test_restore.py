@@ -35,6 +35,7 @@ from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, bootst
 from tests.support.control_plane.catalog import MemoryCatalog, stamp
 from tests.support.control_plane.registry import Client, running_registry
 from tests.support.faults.short_disk import leave_room
+from tests.support.refusals import id_in
 from tests.support.waiting import until
 from weft.protocol.server_tokens import MADE_BY_INIT
 from weft_cli.commands.snapshot import LOST_SHOWN
@@ -234,6 +235,17 @@ async def restored_by_command(guarded: Guarded, archive: bytes, file: Path, *fla
     assert await asyncio.to_thread(run, ["snapshot", "restore", str(file), *flags, *options]) == 0
 
 
+async def accepting(guarded: Guarded, archive: bytes, query: str = "") -> tuple[str, str]:
+    """Returns the flag that the refusal of this restore asks for."""
+    status, text = await restore(guarded, archive, f"?effect&{query.removeprefix('?')}")
+    assert status == 409, text
+    return "--accept", id_in(text)
+
+
+def report_in(capsys: pytest.CaptureFixture[str]) -> list[str]:
+    return [line for line in capsys.readouterr().err.splitlines() if not line.startswith("note: ")]
+
+
 @pytest.mark.invariant("revocation")
 @pytest.mark.parametrize("revives", [False, True])
 async def test_revoked_secrets_are_listed_and_work_again_only_on_request(
@@ -251,8 +263,9 @@ async def test_revoked_secrets_are_listed_and_work_again_only_on_request(
     await new.told("PUT", "/v1/agent/service/deregister/web")
     await new.told("PUT", f"{REGISTER}?credential", {"Name": "orders", "Port": 80})  # the restore keeps it
 
-    await restored_by_command(new, archive, tmp_path / "backup.snap", *["--revive-secrets"] * revives)
-    heading, *named = capsys.readouterr().err.splitlines()
+    flags = ("--revive-secrets", *await accepting(new, archive, "?revive-secrets")) if revives else ()
+    await restored_by_command(new, archive, tmp_path / "backup.snap", *flags)
+    heading, *named = report_in(capsys)
     assert ("work again" if revives else "stay revoked") in heading
     assert {line.strip() for line in named} == {
         f"token {gone['AccessorID']} (leaked)",
@@ -276,15 +289,16 @@ async def test_restore_names_the_tokens_and_instances_that_it_removes(
     newer = await new.token(rules, Description="pay")
     for name, token in (("web", older), ("pay", newer)):
         await new.told("PUT", f"{REGISTER}?credential", {"Name": name, "Port": 80}, token["SecretID"])
-    await restored_by_command(new, archive, tmp_path / "backup.snap")
-    heading, *named = capsys.readouterr().err.splitlines()
+    assert "this ends the instance dc1/n1/pay. " in (await restore(new, archive, "?effect"))[1]
+    await restored_by_command(new, archive, tmp_path / "backup.snap", *await accepting(new, archive))
+    heading, *named = report_in(capsys)
     assert "is out of service" in heading
     assert named == [f"  token {newer['AccessorID']} (pay)", "  instance dc1/n1/pay"]
 
     for _ in range(LOST_SHOWN + 2):
         await new.told("PUT", "/v1/acl/token", {})
     await restored_by_command(new, archive, tmp_path / "backup.snap")
-    assert capsys.readouterr().err.splitlines()[1 + LOST_SHOWN :] == ["  and 2 more"]
+    assert report_in(capsys)[1 + LOST_SHOWN :] == ["  and 2 more"]
 
 
 async def test_two_wrong_restores_are_taken_back_by_the_first_printed_command(
@@ -297,9 +311,8 @@ async def test_two_wrong_restores_are_taken_back_by_the_first_printed_command(
         await guarded.told("PUT", "/v1/config", intention("allow"))
         token = await guarded.token('key_prefix "" { policy = "read" }')
         await restored_by_command(guarded, archive, tmp_path / "backup.snap")
-        place, way_back, hint = capsys.readouterr().out.splitlines()[-3:]
+        place, way_back = capsys.readouterr().out.splitlines()[-2:]
         assert "server n1" in place
-        assert "--accept-widening" in hint
         await guarded.told("PUT", "/v1/kv/other", "key")
         await restored_by_command(guarded, archive, tmp_path / "backup.snap")
         assert not await works(guarded, token)
@@ -308,7 +321,7 @@ async def test_two_wrong_restores_are_taken_back_by_the_first_printed_command(
         assert (await asyncio.to_thread(Path(command[2]).stat)).st_mode & 0o777 == 0o600
         command += ["--http-addr", guarded.client.registry.http, "--token", MANAGEMENT]
         assert await asyncio.to_thread(run, command) == 1
-        assert await asyncio.to_thread(run, [*command, "--accept-widening"]) == 0
+        assert await asyncio.to_thread(run, [*command, "--accept", id_in(capsys.readouterr().err)]) == 0
         assert await guarded.told("GET", "/v1/kv/invoices/1", None, token["SecretID"])
         assert await is_allowed(guarded)
         assert len(dated_copies(tmp_path / "data/replaced")) == 3, "the refused restore made none"
@@ -360,12 +373,15 @@ async def test_restore_that_widens_access_is_refused_until_that_is_accepted(
     await new.told("PUT", "/v1/config", intention("deny"))
     await new.told("DELETE", f"/v1/acl/token/{leaked['AccessorID']}")
     index = new.client.registry.log.view().index
-    for query in ("", "?revive-secrets", "?replace-cluster", "?accept-widening=false"):
+    for query in ("", "?revive-secrets", "?replace-cluster", "?accept-widening", "?accept=0123456789"):
         status, text = await restore(new, archive, query)
-        assert (status, "web → db" in text, "--accept-widening" in text) == (400, True, True)
-    assert leaked["AccessorID"] in text
+        assert (status, "web → db" in text) == (409, True)
     assert new.client.registry.log.view().index == index
-    await restored_by_command(new, archive, tmp_path / "backup.snap", "--accept-widening")
+    earlier = id_in(text)
+    for action in "allow", "deny":
+        await new.told("PUT", "/v1/config", intention(action))
+    assert (await restore(new, archive, f"?accept={earlier}"))[0] == 409, "an id fits no later deny"
+    await restored_by_command(new, archive, tmp_path / "backup.snap", *await accepting(new, archive))
     assert "web → db" in capsys.readouterr().err
     assert (await is_allowed(new), await works(new, leaked)) == (True, False)
 

@@ -12,6 +12,7 @@ from registry.catalog.tables.acl_tokens import TOKENS
 from registry.catalog.tables.authority import read_authority
 from tests.support.control_plane.acl_registry import MANAGEMENT
 from tests.support.control_plane.oidc_registry import METHOD, running_provider, running_site
+from tests.support.refusals import id_in
 from tests.support.waiting import until
 
 OLD, NEW = b"o" * 32, b"n" * 32
@@ -58,5 +59,6 @@ async def test_sign_in_works_after_a_key_rotation_and_a_restore(provider, tmp_pa
         after = await save()
         assert ("auth method corp" in closed(before), closed(after)) == (True, [])
         await site.told("DELETE", METHOD)
-        assert (await site.call("PUT", "/v1/snapshot?accept-widening", after))[0] == 200
+        accept = id_in((await site.call("PUT", "/v1/snapshot", after))[-1])
+        assert (await site.call("PUT", f"/v1/snapshot?accept={accept}", after))[0] == 200
         assert (await site.sign_in())[0] == 200

@@ -1,18 +1,19 @@
-"""An agent knows of a token's loss only if its heartbeat arrives afterwards."""
+"""An agent knows of a token's loss only if it answers a reply that has named the token."""
 
 import asyncio
-from types import SimpleNamespace
 
 from registry.liveness.leases import LeaseTable
-from registry.observe.agent_contact import find_unheard_agents
+from registry.observe import agent_contact
 from weft.pb.agent.v1.agent_pb2 import Hello
 
 
-async def test_a_lease_without_a_new_heartbeat_confirms_nothing():
+async def test_only_the_answer_to_the_question_confirms(monkeypatch):
+    monkeypatch.setattr(agent_contact, "LISTEN_S", 0.1)
     leases = LeaseTable("s1", b"run")
-    well = leases.grant("well", Hello(), 0)
-    cut_off = leases.grant("cut-off", Hello(), 0)
-    asyncio.get_running_loop().call_later(0.01, leases.renew, well, 1)
-    asyncio.get_running_loop().call_later(0.02, leases.end, cut_off)
-    lone_server = SimpleNamespace(other_servers=tuple)
-    assert await find_unheard_agents(["well", "cut-off", "away"], leases, lone_server) == {"cut-off", "away"}
+    well, early, spared = (leases.grant(node, Hello(), 0) for node in ("well", "early", "spared"))
+    hearing = asyncio.ensure_future(agent_contact.hear_agents(leases, ["well", "early", "away"], ["t1"]))
+    await asyncio.sleep(0)
+    assert (well.outdated, early.outdated, spared.outdated) == ({"t1"}, {"t1"}, set())
+    well.answered = well.asked
+    leases.renew(early, 1)  # a heartbeat that was on its way already
+    assert await hearing == ["well"]

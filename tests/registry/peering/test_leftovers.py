@@ -5,6 +5,7 @@ import pytest
 from registry.catalog.cross_table.peerings import peering_command
 from registry.catalog.tables.peer_links import DELETED_LINKS
 from tests.support.control_plane.peering import accept, export, invite, join, shown
+from tests.support.refusals import id_in
 from weft.pb.catalog.v1.peering_pb2 import ForgetPeering
 
 EXACT = "/v1/connect/intentions/exact?source=web@east&destination=orders"
@@ -29,10 +30,11 @@ async def test_an_invitation_is_refused_while_grants_of_the_deleted_peer_are_lef
         await east.call("DELETE", "/v1/peering/west")
         await shown(west, "east", "PENDING")
     status, text = await invitation(west)
-    assert (status, "the intention web@east => orders and 1 more" in text) == (409, True)
+    assert (status, "the intention web@east => orders from" in text) == (409, True)
     await west.call("DELETE", EXACT)
-    assert "exported-services/default" in (await invitation(west))[1]
-    assert (await invitation(west, "?inherit=true"))[0] == 200
+    status, fewer = await invitation(west, f"?accept={id_in(text)}")
+    assert (status, "exported-services/default" in fewer) == (409, True)
+    assert (await invitation(west, f"?accept={id_in(fewer)}"))[0] == 200
 
 
 async def test_what_is_written_after_the_deletion_is_meant_for_the_next_peer(east, west):

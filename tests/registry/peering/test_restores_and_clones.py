@@ -23,6 +23,7 @@ from tests.support.control_plane.peering import (
     shown,
 )
 from tests.support.control_plane.registry import running_registry
+from tests.support.refusals import id_in
 from tests.support.waiting import until
 
 
@@ -60,7 +61,8 @@ async def test_in_place_restore_starts_new_peering_epoch_and_resyncs(east, west,
         for owner, peer, importer, called in ((ours, name, theirs, side), (theirs, side, ours, name)):
             await export(owner, peer, "new")
             await imported(importer, called, "new")
-        await ours.put("/v1/snapshot?accept-widening", archive)
+        accept = id_in((await ours.call("PUT", "/v1/snapshot", archive))[-1])
+        await ours.put(f"/v1/snapshot?accept={accept}", archive)
         assert list(imports(ours, name)) == ["new"]
         await until(lambda: list(imports(theirs, side)) == ["old"])
         assert epoch != link(ours, name).epoch == link(theirs, side).peer_epoch

@@ -96,7 +96,9 @@ async def test_one_command_ends_tokens_credentials_and_sessions_in_all_clusters(
     monkeypatch.setattr(shared_roles, "CONFIRM_S", 30)
     bob, other_session = await pair.token("ops"), await open_session(pair.peer)
     answers, call = [], ApiClient.call
-    monkeypatch.setattr(ApiClient, "call", lambda *it: answers.append(call(*it)) or answers[-1])
+    monkeypatch.setattr(
+        ApiClient, "call", lambda *it, **more: answers.append(call(*it, **more)) or answers[-1]
+    )
     ended, left = await revoke("--subject ada --cluster west,east", 1)
     assert list(left) == ["login east"]
     assert [(it["Deleted"], it["Blocked"]) for it in ended.values()] == [([], []), ([ada["AccessorID"]], [])]

@@ -184,7 +184,7 @@ async def test_revocation_reports_failure_while_peer_may_still_have_token(
     pair.cable.is_silent = True
     monkeypatch.setattr(shared_roles, "CONFIRM_S", 0.05)
     assert "confirmed" in await weft(pair.home, first.format(ada["AccessorID"]), 6)
-    assert "not confirmed by west" in await weft(pair.home, then.format(ada["AccessorID"]), 6)
+    assert "not confirmed by peer west" in await weft(pair.home, then.format(ada["AccessorID"]), 6)
     assert await writes(pair.peer, ada)
     await weft(pair.home, f"acl token delete {other['AccessorID']}")
 
@@ -199,7 +199,7 @@ async def test_update_that_must_be_enforced_fails_while_peer_is_silent(pair, wef
     pair.cable.is_silent = True
     monkeypatch.setattr(shared_roles, "CONFIRM_S", 0.05)
     command = f"acl {words.format(ada['AccessorID'])}"
-    assert "west has not confirmed" in await weft(pair.home, command, 6)
+    assert "not confirmed by peer west" in await weft(pair.home, command, 6)
 
 
 async def test_logout_and_peering_deletion_warn_when_peer_is_unreachable(pair):
@@ -271,7 +271,7 @@ async def test_cli_shares_login_tokens_and_reports_no_false_revocation(pair, wef
     assert "ops@east" in await weft(pair.peer, "acl peer list")
     assert "still has tokens from east" in await weft(pair.peer, "acl token delete --subject ada", 1)
     monkeypatch.setattr(shared_roles, "CONFIRM_S", 30)
-    assert "Confirmed by west" in await weft(pair.home, "acl token delete --subject ada")
+    assert "not confirmed" not in await weft(pair.home, "acl token delete --subject ada")
     assert not await writes(pair.peer, ada)
 
     ada = await login()
@@ -284,7 +284,7 @@ async def test_cli_shares_login_tokens_and_reports_no_false_revocation(pair, wef
     ada = await login()
     pair.cable.is_silent = True
     monkeypatch.setattr(shared_roles, "CONFIRM_S", 0.1)
-    assert "not confirmed by west" in await weft(pair.home, f"acl token delete {ada['AccessorID']}", 6)
+    assert "not confirmed by peer west" in await weft(pair.home, f"acl token delete {ada['AccessorID']}", 6)
     await weft(pair.peer, "acl token block --subject ada")
     assert not await writes(pair.peer, ada)
     await weft(pair.peer, "acl token unblock --subject ada")

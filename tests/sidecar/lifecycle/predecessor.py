@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from sidecar.lifecycle.handover import Handover, Takeover, inherit_sockets
+from sidecar.lifecycle.relatives import Relatives
 from sidecar.lifecycle.sockets import Sockets
 from weft.host.private_socket import handover_socket
 
@@ -17,7 +18,10 @@ class Old:
         self.taken = 0
         self.environment: dict[str, str] = {}  # of the successor that was asked for
         self.fails: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        self.handover = Handover(handover_socket(folder), self.sockets, self._take, self._succeed)
+        self.relatives = Relatives(lambda: None)
+        self.handover = Handover(
+            handover_socket(folder), self.sockets, self.relatives, self._take, self._succeed
+        )
         self.handover.start()
 
     def _take(self) -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from sidecar.config.traffic import Address
 from sidecar.lifecycle.handover import PER_PACKET, Takeover, connect, inherit_sockets
+from sidecar.lifecycle.relatives import Relatives
 from sidecar.lifecycle.sockets import Sockets
 from tests.sidecar.lifecycle.predecessor import Old, asked
 from tests.support.waiting import until
@@ -32,6 +33,28 @@ def test_inherited_sockets_unused_by_new_process_are_closed() -> None:
             found.append(caller.connect_ex(("127.0.0.1", port)) == 0)
     assert found == [True, False]
     new.close()
+
+
+async def test_each_process_counts_the_others_until_they_end(tmp_path: Path) -> None:
+    async def succeed(old: Old, relatives: Relatives) -> None:
+        heir = await asked(tmp_path)
+        heir.introduce_to(relatives)
+        heir.notify_serving()
+        await until(lambda: old.taken)
+        await old.close()
+
+    first = Old(tmp_path)
+    of_second, of_third = Relatives(lambda: None), Relatives(lambda: None)
+    await succeed(first, of_second)
+    second = Old(tmp_path)
+    second.relatives.add_older(*of_second.older)
+    of_second.close()
+    await succeed(second, of_third)
+    assert (second.relatives.count(), of_third.count()) == (2, 2)
+    first.relatives.close()
+    await until(lambda: (second.relatives.count(), of_third.count()) == (1, 1), "the first has ended")
+    of_third.close()
+    await until(lambda: not second.relatives.count(), "the third has ended")
 
 
 async def test_hot_restarted_sidecar_inherits_listening_sockets(tmp_path: Path) -> None:

@@ -182,9 +182,9 @@ def unchecked_instance() -> None:
 @planted
 def unconfirmed_unpeering() -> None:
     """The deletion of a peering reported success at the write, while calls still crossed the border."""
-    from weft_cli.commands import peering
+    from registry.effects import effect
 
-    _replace(peering, "confirm_enforced", lambda _api, _loss: [])
+    _replace(effect, "_ended_peerings", lambda _states: [])
 
 
 @planted

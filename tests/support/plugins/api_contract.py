@@ -17,6 +17,7 @@ import orjson
 import pytest
 
 JSON = "application/json"
+REVIEWED = {JSON: {"schema": {"$ref": "#/components/schemas/Reviewed"}}}
 ANYWHERE = {"token", "ns", "partition", "peer", "sameness-group", "agent-node", "cached", "note", "seperator"}
 """Parameters that the server reads on any route, and a misspelling that Consul takes."""
 IGNORED = {
@@ -152,7 +153,12 @@ def _judge(request: Any, route: str, reply: Any, read: set[str], body: bytes) ->
     if not key or operations()[key].get("x-internal"):  # test_openapi.py finds a route that is missing
         return
     is_stream = reply.stream or reply.file
-    found = list(faults_of_answer(key, reply.status, reply.content_type, None if is_stream else reply.body))
+    if reply.status == 200 and "effect" in read & request.rel_url.query.keys():
+        found = list(_mismatches(REVIEWED, orjson.loads(reply.body), False))
+    else:
+        found = list(
+            faults_of_answer(key, reply.status, reply.content_type, None if is_stream else reply.body)
+        )
     if reply.status == 200:
         validated.add(key)
         found += faults_of_request(key, read & request.rel_url.query.keys(), body)
@@ -187,10 +193,10 @@ def pytest_collection_finish() -> None:
         bodies.get([]).append(body := await read_body(*arguments, **more))
         return body
 
-    async def judged(self: Any, request: Any, context: Any) -> Any:
+    async def judged(self: Any, request: Any, browser: Any, context: Any) -> Any:
         _read.set(read := set())
         bodies.set(body := [b""])
-        reply = await served(self, request, context)
+        reply = await served(self, request, browser, context)
         if context.route:
             _judge(request, context.route.path, reply, read, body.pop())
         return reply

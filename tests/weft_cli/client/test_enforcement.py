@@ -60,7 +60,7 @@ async def certified(client, definition, credential=None):
 
 
 @asynccontextmanager
-async def subscribed(client, credential, *, acks=True, plane=None):
+async def subscribed(client, credential, *, acks=True, plane=None, process=b"", others=0):
     async def follow():
         while True:
             await sidecar.delta()
@@ -68,7 +68,7 @@ async def subscribed(client, credential, *, acks=True, plane=None):
     tasks = Tasks()
     async with client.channel() as channel:
         sidecar = Sidecar(channel, credential.metadata())
-        await sidecar.call.write(proxy_hello(data_plane=plane))
+        await sidecar.call.write(proxy_hello(data_plane=plane, process_id=process, other_processes=others))
         await sidecar.delta()
         if acks:
             tasks.spawn(follow(), "acks")
@@ -105,7 +105,7 @@ async def test_command_names_an_absent_proxy_and_exits_with_6(weft, tmp_path, wo
     (tmp_path / "http.json").write_text('{"Kind": "service-defaults", "Name": "orders", "Protocol": "http"}')
     cases = [("", 6 * is_named), (" --no-require-enforced", 0)]
     for flag, code in cases[: 1 if "deregister" in words else 2]:
-        async with running_registry() as client:
+        async with running_registry(default_allow=False) as client:
             await certified(client, ORDERS)
             await certified(client, WEB)
             await client.put(
@@ -117,7 +117,7 @@ async def test_command_names_an_absent_proxy_and_exits_with_6(weft, tmp_path, wo
 
 
 async def test_repeated_undo_does_not_hide_an_absent_proxy(weft):
-    async with running_registry() as client:
+    async with running_registry(default_allow=False) as client:
         await certified(client, ORDERS)
         await client.put("/v1/connect/intentions/exact?source=web&destination=orders", {"Action": "allow"})
         last = (await client.get("/v1/mesh/changes"))[0]["Number"]
@@ -349,3 +349,62 @@ def test_a_long_list_is_cut(fake, capsys):
     assert capsys.readouterr().err.splitlines()[20:-1] == [
         "warning: not confirmed by 4980 more; see: weft proxies"
     ]
+
+
+async def test_confirmed_deny_stays_so_when_the_server_forgets_the_proxy(weft):
+    async with running_registry() as client:
+        async with subscribed(client, await certified(client, ORDERS)):
+            assert await weft(client, DENY) == (0, [])
+        await until(lambda: not client.registry.proxies.local)
+        client.registry.proxies._left.clear()  # as after a restart
+        assert await weft(client, DENY) == (0, [])
+        assert await weft(client, "intention create --deny job orders") == (6, [ABSENT])
+
+
+async def test_process_that_lingers_elsewhere_must_confirm_too(weft, monkeypatch):
+    monkeypatch.setattr(waiting, "WAIT_S", 0.2)
+    async with running_registry() as client:
+        credential = await certified(client, ORDERS)
+        async with subscribed(client, credential, process=b"new", others=1):
+            code, (line,) = await weft(client, DENY)
+            assert (code, "an older process" in line) == (6, True)
+            async with subscribed(client, credential, process=b"old", others=1):
+                assert await weft(client, DENY) == (0, [])
+
+
+@pytest.mark.parametrize("action", ["allow", "deny"])
+async def test_only_a_proxy_that_may_meet_a_revoked_service_must_learn_of_it(action):
+    async with running_registry(default_allow=False) as client:
+        await client.put("/v1/connect/intentions/exact?source=web&destination=orders", {"Action": action})
+        await certified(client, WEB)
+        async with subscribed(client, await certified(client, ORDERS)):
+            await until(lambda: client.registry.proxies.local[0].confirmed_index)
+        await until(lambda: not client.registry.proxies.local)
+        await client.put("/v1/agent/service/deregister/web")
+        answer = await client.get("/v1/mesh/enforcement?revocations&revoked=web")
+        assert bool(answer["Unconfirmed"]) == (action == "allow")
+
+
+@pytest.mark.parametrize(
+    "deny",
+    [
+        "update --deny",
+        "update --deny --description x",
+        "create --deny --replace --description x",
+        "create --deny",
+    ],
+)
+async def test_each_spelling_of_a_deny_fails_while_that_is_unconfirmed(weft, deny):
+    async with running_registry(default_allow=False) as client:
+        await certified(client, ORDERS)
+        assert await weft(client, "intention create web orders") == (0, [])
+        for words in "update --deny", deny, deny, "create --deny":
+            assert await weft(client, f"intention {words} web orders") == (6, [ABSENT]), words
+
+
+async def test_repeated_deny_of_a_port_fails_while_that_is_unconfirmed(weft):
+    async with running_registry() as client:
+        ports = [{"Name": "http", "Port": 80, "Default": True}, {"Name": "admin", "Port": 81}]
+        await certified(client, ORDERS | {"Port": 0, "Ports": ports})
+        for _ in "first", "repeat":
+            assert await weft(client, "intention create --deny --on-port admin web orders") == (6, [ABSENT])

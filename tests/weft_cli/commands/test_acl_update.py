@@ -221,13 +221,14 @@ def test_create_and_doctor_warn_of_endless_tokens_and_unmapped_name(guarded, tmp
 @pytest.mark.parametrize("kind", BODIES)
 def test_update_that_loses_a_race_changes_nothing(acl, made, monkeypatch, kind):
     which = made(kind)
-    write = ApiClient.write
+    call = ApiClient.call
 
-    def write_after_another(*arguments):
-        monkeypatch.setattr(ApiClient, "write", write)
-        acl(f"{kind} update {which} --description first")
-        return write(*arguments)
+    def write_after_another(api, method, *arguments, **options):
+        if method == "PUT":
+            monkeypatch.setattr(ApiClient, "call", call)
+            acl(f"{kind} update {which} --description first")
+        return call(api, method, *arguments, **options)
 
-    monkeypatch.setattr(ApiClient, "write", write_after_another)
+    monkeypatch.setattr(ApiClient, "call", write_after_another)
     assert "meanwhile" in acl(f"{kind} update {which} --description second", code=1)
     assert json.loads(acl(f"{kind} read {which} --format json"))["Description"] == "first"

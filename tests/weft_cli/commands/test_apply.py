@@ -11,6 +11,7 @@ import pytest
 from tests.support.control_plane.changes import intentions, router
 from tests.support.protocols.text_encodings import SPELLINGS
 from tests.support.real_processes.dev import running_dev
+from tests.support.refusals import id_in
 from tests.support.sources import PROJECT
 from weft_cli.folders import files
 from weft_cli.program import run
@@ -28,10 +29,13 @@ def dev():
 def weft(dev, tmp_path, monkeypatch, capsys):
     def typed(line, *more, code=0, accepts_drift=True):
         """The registry remembers what earlier tests have applied, so their clean-up counts as drift."""
-        if accepts_drift and line.startswith(("plan ", "apply ")):
-            more += "--accept", "drift"
-        got = run([*line.split(), *more])
+        accepts_drift &= line.startswith(("plan ", "apply "))
+        words = [*line.split(), *more, *(("--accept", "drift") if accepts_drift else ())]
+        got = run(words)
         said = "".join(capsys.readouterr())
+        if accepts_drift and got != code and "[unseen]" in said:
+            got = run([*words, "--accept", id_in(said)])
+            said = "".join(capsys.readouterr())
         assert got == code, said
         return said
 
@@ -41,6 +45,7 @@ def weft(dev, tmp_path, monkeypatch, capsys):
     yield typed
     for entries in dev.ok("GET", "/v1/mesh/entries"), []:
         body = {"Entries": entries, "Owner": "test", "Prune": True, "Accept": ["drift", "takeover", "empty"]}
+        body["Accept"].append(dev.ok("POST", "/v1/mesh/plan", body)["Accept"])
         dev.ok("PUT", "/v1/mesh/apply", body)
 
 
@@ -61,7 +66,7 @@ def test_strict_apply_rejects_drift_unless_explicitly_accepted(weft, dev):
     dev.ok("PUT", "/v1/config?note=outage", router(NumRetries=0))
     for command in "plan", "apply":
         said = weft(f"{command} mesh --owner git --strict", code=1, accepts_drift=False)
-        assert "mesh/a.hcl:1: " in said and "(outage) [drift]" in said and "add --accept drift" in said
+        assert "mesh/a.hcl:1: " in said and "(outage) [drift]" in said and id_in(said)
     assert "Applied" in weft("apply mesh --owner git --strict --accept drift")
 
 
@@ -152,8 +157,9 @@ def test_yaml_in_a_refused_encoding_fails_strict(weft, encoding):
 
 def test_unrelated_yaml_allows_strict_and_pruning(weft, dev):
     Path("mesh/a.hcl").write_text(ROUTER)
+    Path("mesh/b.hcl").write_text(ROUTER.replace("orders", "web"))
     weft("apply mesh --owner ci")
-    Path("mesh/a.hcl").write_text(ROUTER.replace("orders", "web"))
+    Path("mesh/a.hcl").unlink()
     Path("mesh/.gitlab-ci.yml").write_text("stages: [plan]\n")
     Path("mesh/compose.yaml").write_text("configs:\n  a:\n    content: |\n      Kind: service-router\n")
     Path("mesh/pod.yaml").write_bytes(b"kind: Pod\nmetadata:\n  labels:\n    sidecar.istio.io/inject: \xff\n")
@@ -223,9 +229,10 @@ def test_plan_and_apply_refuse_drift_in_the_same_line(weft):
     planned, applied = (
         weft(f"{verb} mesh", code=1, accepts_drift=False).splitlines()[-1] for verb in ("plan", "apply")
     )
-    assert planned == applied and "service-intentions/billing" in applied and "--accept drift" in applied
-    weft("plan mesh", code=3)
-    assert "Applied as change" in weft("apply mesh")
+    assert planned == applied and "service-intentions/billing" in applied and id_in(applied)
+    weft("apply mesh --accept drift", code=1, accepts_drift=False)
+    weft(f"plan mesh --accept {id_in(applied)}", code=3, accepts_drift=False)
+    assert "Applied as change" in weft(f"apply mesh --accept {id_in(applied)}", accepts_drift=False)
 
 
 def test_apply_with_prune_fails_if_folder_is_missing(weft):

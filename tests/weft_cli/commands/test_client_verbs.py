@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.real_processes.dev import Dev, running_dev
+from tests.support.refusals import id_in
 from weft.api_client.client import ApiClient
 from weft.identity.credential import load
 from weft.kernel.errors import Unavailable
@@ -53,7 +54,8 @@ def test_services_are_registered_found_and_removed(weft: Weft, tmp_path: Path) -
     assert json.loads(weft("catalog", "nodes", "--format", "json"))[0]["Node"] == "n1"
     assert weft("catalog", "datacenters").split() == ["Datacenter", "dc1"]
     assert weft("services", "deregister", "web") == "Deregistered: web\n"
-    assert "Unknown service ID" in weft("services", "deregister", "web", code=1)
+    assert "unchanged" in weft("services", "deregister", "web")
+    assert "Unknown service ID" in weft("services", "deregister", "wbe", code=1)
 
 
 @pytest.mark.parametrize("wrapped", [True, False])
@@ -81,7 +83,7 @@ def test_duplicate_checks_keys_in_definition_file_are_merged(weft: Weft, dev: De
 
 def test_intentions_are_created_checked_and_deleted(weft: Weft) -> None:
     weft("intention", "create", "--deny", "web", "orders")
-    assert "exists" in weft("intention", "create", "web", "orders", code=1)
+    assert "the deny of web => orders" in weft("intention", "create", "web", "orders", code=1)
     assert weft("intention", "check", "web", "orders", code=2) == "Denied\n"
     weft("intention", "create", "--allow", "--replace", "web", "orders", "--description", "now")
     assert weft("intention", "check", "web", "orders") == "Allowed\n"
@@ -90,7 +92,8 @@ def test_intentions_are_created_checked_and_deleted(weft: Weft) -> None:
     assert "web" in weft("intention", "match", "orders")
     assert json.loads(weft("intention", "match", "--source", "web", "--format", "json"))
     weft("intention", "delete", "web", "orders")
-    assert "no intention" in weft("intention", "delete", "web", "orders", code=1)
+    assert "unchanged" in weft("intention", "delete", "web", "orders")
+    assert "no intention" in weft("intention", "delete", "wbe", "orders", code=1)
     assert "no intention" in weft("intention", "get", "web", "orders", code=1)
 
 
@@ -130,10 +133,10 @@ def test_an_update_of_an_intention_keeps_the_other_fields(weft: Weft, dev: Dev, 
 def test_description_update_does_not_overwrite_concurrent_deny(weft: Weft, dev: Dev, monkeypatch) -> None:
     path, call = "/v1/connect/intentions/exact?source=web&destination=*", ApiClient.call
 
-    def overtaken(api, method, *rest):
+    def overtaken(api, method, *rest, **options):
         if method == "PUT":
             dev.ok("PUT", path, {"Action": "deny"})
-        return call(api, method, *rest)
+        return call(api, method, *rest, **options)
 
     weft("intention", "create", "web", "*")
     monkeypatch.setattr(ApiClient, "call", overtaken)
@@ -178,11 +181,14 @@ def test_intention_commands_mention_l7_permissions_and_jwt_requirements(dev: Dev
     assert "removes the deny of b => safe" in dev.ok("GET", preview)["Warnings"][0]
     lost, remaining = warnings("delete", "a").splitlines()
     assert lost == "warning: this removes the deny of a => safe for a → safe:admn"
-    assert remaining.endswith("run: weft intention create --deny --replace a safe")
+    assert remaining.endswith("run: weft intention create --deny a safe")
     assert "JWT" not in warnings("delete", "b")
     assert "still subject to the JWT requirement (sso)" in warnings("check", "b")
-    assert run(["config", "delete", "service-intentions", "safe", "--http-addr", dev.http]) == 0
-    assert "removes the JWT requirement (sso) for safe" in capsys.readouterr().err
+    delete = ["config", "delete", "service-intentions", "safe", "--http-addr", dev.http]
+    assert run(delete) == 1
+    refusal = capsys.readouterr().err
+    assert "removes the JWT requirement (sso) for safe" in refusal
+    assert run([*delete, "--accept", id_in(refusal)]) == 0
     dev.ok("DELETE", "/v1/config/jwt-provider/sso")
 
 

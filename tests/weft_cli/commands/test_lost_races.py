@@ -58,7 +58,7 @@ def test_change_of_an_intention_keeps_a_deny_that_came_first(dev, overtaken, lin
 def test_new_intention_replaces_one_that_came_first_only_if_told_to(dev, overtaken):
     dev.ok("DELETE", EXACT)
     code, said = overtaken("intention create web orders", "intention create web orders --deny")
-    assert code == 1 and "exists: add --replace" in said
+    assert code == 1 and "the deny of web => orders" in said
     assert dev.ok("GET", EXACT)["Action"] == "deny"
     code, said = overtaken("intention create web orders --replace", "intention create web orders --replace")
     assert code == 0 and "unchanged" in said

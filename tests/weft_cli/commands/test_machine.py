@@ -9,6 +9,7 @@ from tests.support.processes import free_port
 from tests.support.real_processes.dev import running_dev
 from tests.weft_cli.commands.auth_method import MANAGEMENT
 from tests.weft_cli.commands.test_enable import files_of, machine, units
+from tests.weft_cli.fake_api import ENFORCED
 from weft.api_client import local_secret as finder
 from weft.api_client import login_store
 from weft.api_client.client import ApiClient
@@ -121,6 +122,7 @@ def test_removal_fails_if_an_instance_has_a_token_of_its_own(fake, capsys):
         "WorkingTokens": ["t1"],
     }
     fake.answers(change)
+    fake.answers(ENFORCED, "/v1/mesh/enforcement")
     assert run(["machine", "remove", "n1", "web"]) == 1
     assert "weft acl token delete --revoke-credentials t1" in capsys.readouterr().err
 

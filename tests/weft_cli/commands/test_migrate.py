@@ -9,6 +9,7 @@ import pytest
 from tests.support.other_programs.consul import Side, flags
 from tests.support.processes import Processes, free_port
 from tests.support.protocols.text_encodings import every_spelling, saved
+from tests.support.refusals import id_in
 from weft_cli.migrate.apply import _save_plan
 from weft_cli.migrate.registries import Registry
 from weft_cli.migrate.report import build_report
@@ -87,9 +88,10 @@ def test_app_mesh_migration_is_idempotent(sides, migrate, stored, tmp_path):
 
 def test_istio_migration_writes_nothing_without_explicit_confirmation(sides, migrate, stored):
     words = "istio", SAMPLES / "istio.yaml", "--apply"
-    assert "nothing was written" in migrate(*words, code=2)
+    accept = id_in(migrate(*words, code=2))
+    assert accept == id_in(migrate(*words[:-1])), "a plan prints the same id"
     assert not sides[1].api.get("/v1/config/jwt-provider")
-    migrate(*words, "--accept-wider-access")
+    migrate(*words, "--accept", accept)
     assert stored("service-resolver/reviews")["Subsets"] == {"v2": {"Filter": "Service.Meta.version == v2"}}
     assert stored("service-router/reviews")["Routes"] == [
         {
@@ -144,7 +146,7 @@ def test_acls_and_queries_migrate_without_printing_secrets(sides, migrate, tmp_p
 
     consul.put(f"acl/policy/{policy['ID']}", {"Name": "team", "Rules": 'operator = "read"'})
     consul.api.call("DELETE", f"/v1/acl/token/{token['AccessorID']}")
-    said = migrate(*words, "--apply", "--replace")
+    said = migrate(*words, "--apply", "--accept", id_in(migrate(*words, "--apply", "--replace", code=2)))
     assert "policy/team (Rules)" in said
     assert token["AccessorID"] in said.partition("Only in Weft")[2]
 

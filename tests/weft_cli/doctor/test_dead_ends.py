@@ -57,7 +57,8 @@ async def write(client, tmp_path, capsys):
             file.write_text(json.dumps(it))
         words = ["config", "write", *map(str, files), "--http-addr", client.registry.http]
         assert await in_thread(run, words) == 0
-        return [it.removeprefix("warning: ") for it in capsys.readouterr().err.splitlines()]
+        lines = capsys.readouterr().err.splitlines()
+        return [it.removeprefix("warning: ") for it in lines if not it.startswith("note: this ")]
 
     await populate(client)
     return written

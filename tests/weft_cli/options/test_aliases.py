@@ -10,11 +10,13 @@ from weft_cli.program import run
 
 COMMANDS = leaves()
 
+BLANKET_OVERRIDES = {"--accept-widening", "--accept-wider-access", "--inherit"}  # the changelog has the step
+
 
 @pytest.mark.parametrize("path", sorted(RELEASED_COMMANDS))
 def test_flags_and_arguments_from_previous_release_still_parse(path, monkeypatch):
     context = COMMANDS[path]
-    words = RELEASED_COMMANDS[path].split()
+    words = [it for it in RELEASED_COMMANDS[path].split() if it not in BLANKET_OVERRIDES]
     for it in context.command.params:  # X is no file, port or duration
         if not isinstance(it, FlagAlias):
             monkeypatch.setattr(it, "callback", None)

@@ -1,7 +1,7 @@
 /** Plans and past changes of config entries. */
 
-import { get, send } from "./api.js";
-import { announce } from "./confirmations.js";
+import { get } from "./api.js";
+import { announce, write } from "./confirmations.js";
 import { dialog, inform } from "./dialog.js";
 import { h } from "./dom.js";
 import { count, withLocalTimes } from "./format.js";
@@ -96,21 +96,16 @@ export async function openChange(number) {
   ];
   const title = `Change ${number}`;
   return change.MayUndo && !change.UndoRefusal
-    ? dialog(title, "Undo", (_, isForced) => undo(number, change.Entries, isForced), body)
+    ? dialog(title, "Undo", (_, override) => undo(number, Boolean(override)), body)
     : inform(title, body);
 }
 
-/**
- * @param {number} number
- * @param {Diff[]} entries
- * @param {boolean} Force
- */
-async function undo(number, entries, Force) {
-  const sent = send("PUT", `mesh/undo/${number}`, { json: { Force } });
-  const done = await sent.catch(offerOverride("Undo anyway"));
+/** @type {(number: number, Force: boolean) => Promise<void>} */
+async function undo(number, Force) {
+  const sent = write("PUT", `mesh/undo/${number}`, { json: { Force } });
+  const written = await sent.catch(offerOverride("Undo anyway"));
+  const done = written.Result;
   if (done.Kept.length) toast("Certificates were not restored: their old keys are gone.", "warn");
-  const entry = entries.map(({ Kind, Name }) => `${Kind}/${Name}`);
-  const loss = entry.length > ENTRIES_SHOWN ? { service: ["*"] } : { entry };
-  if (done.Number) announce(`Change ${number} is undone`, loss);
-  else if (!done.Kept.length) announce("The entries were already restored", loss);
+  if (done.Number) announce(`Change ${number} is undone`, written);
+  else if (!done.Kept.length) announce("The entries were already restored", written);
 }

@@ -1,15 +1,13 @@
 /** Shows each change that takes access away on every page, until all who must enforce it have confirmed it. */
 
-import { ApiError, get } from "./api.js";
+import { ApiError, get, send } from "./api.js";
 import { byId, h, redraw } from "./dom.js";
 import { count, messageOf } from "./format.js";
 import { button, notice, toast } from "./widgets.js";
 
-/**
- * The query of `mesh/enforcement`.
- * @typedef {{service?: string[], entry?: string[], tokens?: boolean, revocations?: boolean}} Loss
- */
-/** @typedef {{id: string, done: string, loss: Loss, remaining?: string}} Pending */
+/** @typedef {Record<string, string[]>} Loss A query of `mesh/enforcement`. */
+/** @typedef {{Result: any, Effect: {Confirm: string[]}}} Reviewed */
+/** @typedef {{id: string, done: string, loss: Loss | Loss[], remaining?: string}} Pending */
 /** @typedef {{Kind: string, Name: string, Reason: string, Remedy?: string}} Place */
 
 // One origin may serve several clusters, each under its own path.
@@ -22,15 +20,32 @@ const NAMED_MAX = 10;
 const reports = new Map();
 
 /**
- * Call it after a write that may take access away. It shows `done` as a success once that is confirmed.
+ * Sends a write that may change access. Returns its result, and the server's word on who must confirm it.
+ * @type {(...request: Parameters<typeof send>) => Promise<Reviewed>}
+ */
+export async function write(method, route, options) {
+  const answer = await send(method, route, { ...options, query: { ...options?.query, effect: true } });
+  return answer?.Effect ? answer : { Result: answer, Effect: { Confirm: ["service=*"] } };
+}
+
+/**
+ * Shows `done` as a success once all that a write has taken away is confirmed.
  * @param {string} done Such as "Saved web → orders".
- * @param {Loss} loss
+ * @param {Reviewed} written
  * @param {string} [remaining] What is left in doubt, such as access. It turns the success into a warning.
  */
-export function announce(done, loss, remaining) {
+export function announce(done, { Effect }, remaining) {
+  const loss = Effect.Confirm.map(parseQuery);
   const change = { id: `${Date.now()} ${Math.random()}`, done, loss, remaining };
   store([...stored(), change]);
   watch(change);
+}
+
+/** @type {(text: string) => Loss} */
+function parseQuery(text) {
+  const query = new URLSearchParams(text);
+  const valuesOf = (/** @type {string} */ name) => query.getAll(name).map((value) => value || "true");
+  return Object.fromEntries([...query.keys()].map((name) => [name, valuesOf(name)]));
 }
 
 /** Resumes the changes that are unconfirmed after a reload, or in another tab. */
@@ -80,14 +95,11 @@ async function watch(change) {
 /** @param {Pending} change */
 async function ask(change) {
   try {
-    const { Unconfirmed, HasHidden, Services } = await get("mesh/enforcement", change.loss);
-    if (change.loss.entry && Services?.length) {
-      change.loss = { service: Services }; // so that a later write of the entry cannot hide this one
-      store(stored().map((other) => (other.id === change.id ? change : other)));
-    }
+    const answers = await Promise.all([change.loss].flat().map((query) => get("mesh/enforcement", query)));
+    const Unconfirmed = answers.flatMap((answer) => answer.Unconfirmed);
     const lines = Unconfirmed.slice(0, NAMED_MAX).map(describe);
     if (Unconfirmed.length > NAMED_MAX) lines.push(`${count(Unconfirmed.length - NAMED_MAX)} more.`);
-    if (HasHidden) lines.push("Places that your token may not read.");
+    if (answers.some((answer) => answer.HasHidden)) lines.push("Places that your token may not read.");
     return { lines };
   } catch (error) {
     const isRefused = error instanceof ApiError && error.status >= 400 && error.status < 429;

@@ -22,12 +22,12 @@ export async function dialog(title, label, submit, ...children) {
   const progress = h("span", { role: "status", class: "muted" });
   let succeeded = Promise.resolve(false);
 
-  /** @type {(values: Record<string, string>, isOverride: boolean) => Promise<void>} */
-  async function attempt(values, isOverride) {
+  /** @type {(...given: Parameters<import("./form.js").Submit>) => Promise<void>} */
+  async function attempt(values, override) {
     cancel.ariaDisabled = "true";
     progress.textContent = "Waiting for the server…";
     try {
-      await submit(values, isOverride);
+      await submit(values, override);
       element.close();
     } catch (error) {
       if (!element.open) toast(`${title}: ${messageOf(error)}`, "bad");
@@ -40,8 +40,8 @@ export async function dialog(title, label, submit, ...children) {
 
   const body = form(
     label,
-    (values, isOverride) => {
-      const pending = attempt(values, isOverride);
+    (values, override) => {
+      const pending = attempt(values, override);
       succeeded = pending.then(
         () => true,
         () => false,

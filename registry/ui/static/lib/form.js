@@ -5,9 +5,10 @@ import { Overridable, wordedFor } from "./refusals.js";
 import { button, notice } from "./widgets.js";
 
 /** @import { Child } from "./dom.js" */
+/** @import { Override } from "./refusals.js" */
 /** @import { Page } from "./router.js" */
 /** @typedef {Record<string, string>} Values */
-/** @typedef {(values: Values, isOverride: boolean) => unknown} Submit */
+/** @typedef {(values: Values, override?: Override) => unknown} Submit */
 
 /**
  * @typedef {object} FieldOptions
@@ -85,7 +86,7 @@ export function valuesOf(element) {
 
 /**
  * A form. If `submit` throws, the form shows the error and keeps the input. After an `Overridable`, it offers
- * to submit the same input with `isOverride`.
+ * to submit the same input with its `override`.
  * @param {string} label
  * @param {Submit} submit
  * @param {...Child} children
@@ -100,15 +101,15 @@ export function form(label, submit, ...children) {
     h("div", { class: "row" }, h("button", { class: "primary" }, label)),
   );
 
-  /** @param {boolean} isOverride */
-  async function run(isOverride) {
+  /** @param {Override} [override] */
+  async function run(override) {
     if (element.ariaBusy) return;
     element.ariaBusy = "true";
     redraw(problem);
     try {
-      await submit(valuesOf(element), isOverride);
+      await submit(valuesOf(element), override);
     } catch (error) {
-      const offer = error instanceof Overridable && button(error.label, () => run(true), "danger");
+      const offer = error instanceof Overridable && button(error.label, () => run(error.override), "danger");
       redraw(problem, notice("bad", wordedFor(error, element), offer && h("div", {}, offer)));
     } finally {
       element.ariaBusy = null;
@@ -117,7 +118,7 @@ export function form(label, submit, ...children) {
 
   element.onsubmit = (event) => {
     event.preventDefault();
-    run(false);
+    run();
   };
   element.oninput = () => problem.querySelector("button")?.remove(); // the offer was for other input
   element.onkeydown = (event) => {

@@ -6,15 +6,19 @@ const CHANGED = "Someone has changed this meanwhile, so nothing was done. Cancel
 const DECODING = /^Request decod\w+ failed: /; // Consul's clients expect these words
 const QUOTE_OR_PATH = /(?<!\w)'[^']*'|"[^"]*"|(\w+(?:\.\w+|\[\d+\])*)/g;
 
+/** @typedef {{accept?: string}} Override `accept` is the id that the refusal has given. */
+
 /** A refusal that the user may override. A form shows `label` on a button that submits it again. */
 export class Overridable extends Error {
   /**
    * @param {string} message
    * @param {string} label
+   * @param {Override} override
    */
-  constructor(message, label) {
+  constructor(message, label, override) {
     super(message);
     this.label = label;
+    this.override = override;
   }
 }
 
@@ -24,7 +28,9 @@ export class Overridable extends Error {
  */
 export function offerOverride(label) {
   return (/** @type {import("./api.js").ApiError} */ error) => {
-    throw error.code === "needs_override" ? new Overridable(`${error.facts.problem}.`, label) : error;
+    const mayOverride = error.code === "needs_override" || error.code === "not_accepted";
+    if (!mayOverride) throw error;
+    throw new Overridable(`${error.facts.problem}.`, label, { accept: error.facts.accept });
   };
 }
 

@@ -1,7 +1,7 @@
 /** Access control: a list of tokens, policies or roles, and with `?id=` one of them. */
 
 import { get, path, send, unless } from "../lib/api.js";
-import { announce } from "../lib/confirmations.js";
+import { announce, write } from "../lib/confirmations.js";
 import { dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
 import { duration } from "../lib/format.js";
@@ -125,11 +125,6 @@ async function create(kind) {
   go("access", { tab: kind.tab, id: idOf(row) });
 }
 
-/** @param {Row} row */
-function rightsOf({ Rules, Policies, Roles, ServiceIdentities, NodeIdentities, Datacenters }) {
-  return JSON.stringify([Rules, Policies, Roles, ServiceIdentities, NodeIdentities, Datacenters]);
-}
-
 /** @type {(page: Page, kind: Kind, id: string) => Promise<boolean>} */
 async function edit(page, kind, id) {
   const route = routeOf(kind, id);
@@ -137,9 +132,8 @@ async function edit(page, kind, id) {
   /** @param {Record<string, string>} values */
   async function save(values) {
     const json = { ...row, ...kind.read(values, row) };
-    const saved = await send("PUT", route, { query: { cas: row.ModifyIndex }, json });
-    if (rightsOf(saved) !== rightsOf(row))
-      announce(`Saved the ${kind.noun} ${nameOf(row)}`, { tokens: true });
+    const written = await write("PUT", route, { query: { cas: row.ModifyIndex }, json });
+    announce(`Saved the ${kind.noun} ${nameOf(row)}`, written);
     await page.refresh();
   }
   return dialog(`Edit the ${kind.noun} ${nameOf(row)}`, "Save", save, await kind.fields(row));
@@ -152,9 +146,9 @@ async function remove(kind, id) {
   const held = isToken ? await holdingsOf(idOf(row)) : {};
   async function submit() {
     const ending = isToken ? { credentials: "revoke" } : {};
-    await send("DELETE", routeOf(kind, idOf(row)), { query: { cas: row.ModifyIndex, ...ending } });
-    const loss = held.Credentials?.length ? { tokens: true, revocations: true } : { tokens: true };
-    announce(`Deleted the ${kind.noun} ${nameOf(row)}`, loss);
+    const query = { cas: row.ModifyIndex, ...ending };
+    const written = await write("DELETE", routeOf(kind, idOf(row)), { query });
+    announce(`Deleted the ${kind.noun} ${nameOf(row)}`, written);
     go("access", { tab: kind.tab });
   }
   return dialog(

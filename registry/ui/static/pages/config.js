@@ -2,7 +2,7 @@
 
 import { ApiError, get, path, send, unless } from "../lib/api.js";
 import { ownerNotice, planView } from "../lib/changes.js";
-import { announce } from "../lib/confirmations.js";
+import { announce, write } from "../lib/confirmations.js";
 import { confirm, dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
 import { field, form, valuesOf } from "../lib/form.js";
@@ -186,18 +186,12 @@ function editor({ Text, Since }, entry) {
 
     /** @param {Record<string, string>} values */
     async function save({ note, watch }) {
-      await send("PUT", "mesh/apply", {
+      const written = await write("PUT", "mesh/apply", {
         query: { note },
         json: { ...json, Watch: watch ? WATCH : "" },
       }).catch(explain);
       go("config", { kind: Kind, name: Name });
-      announce(
-        `Saved ${Kind} ${Name}`,
-        {
-          entry: [`${Kind}/${Name}`],
-        },
-        watch && "its watch may still undo it",
-      );
+      announce(`Saved ${Kind} ${Name}`, written, watch && "its watch may still undo it");
     }
 
     const guard = field(`Undo if calls fail or are denied within ${WATCH}`, "watch", { type: "checkbox" });
@@ -207,7 +201,7 @@ function editor({ Text, Since }, entry) {
   return form("Show plan", review, field("Entry as HCL or JSON", "body", { value: Text, rows: 20 }));
 }
 
-/** @param {unknown} error */
+/** @type {(error: unknown) => never} */
 function explain(error) {
   throw error instanceof ApiError && error.status === 409 ? new Error(CHANGED) : error;
 }
@@ -216,8 +210,9 @@ function explain(error) {
 function remove(page, { Kind, Name, ModifyIndex: cas }, change) {
   const text = `The sidecars stop applying it${change ? `, as change ${change} left it` : ""}. Its history can restore it.`;
   return confirm(`Delete ${Kind} ${Name}`, text, "Delete", async () => {
-    if (!(await send("DELETE", path`config/${Kind}/${Name}`, { query: { cas } }))) throw new Error(CHANGED);
-    announce(`Deleted ${Kind} ${Name}`, { entry: [`${Kind}/${Name}`] });
+    const written = await write("DELETE", path`config/${Kind}/${Name}`, { query: { cas } });
+    if (!written.Result) throw new Error(CHANGED);
+    announce(`Deleted ${Kind} ${Name}`, written);
     await page.refresh();
   });
 }

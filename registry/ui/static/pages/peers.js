@@ -1,7 +1,7 @@
 /** The peered clusters, and the gateways of this one. */
 
 import { get, path, send } from "../lib/api.js";
-import { announce } from "../lib/confirmations.js";
+import { announce, write } from "../lib/confirmations.js";
 import { confirm, dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
 import { field } from "../lib/form.js";
@@ -14,6 +14,7 @@ import { handOver } from "../lib/secret.js";
 import { table } from "../lib/table.js";
 import { badge, button, card, empty, facts, heading, health, notice, tags, time } from "../lib/widgets.js";
 
+/** @import { Override } from "../lib/refusals.js" */
 /** @import { Page } from "../lib/router.js" */
 /** @import { Tone } from "../lib/widgets.js" */
 
@@ -115,9 +116,9 @@ const nameField = () =>
 /** @param {Page} page */
 async function invite(page) {
   let created = { PeeringToken: "", Warnings: [] };
-  /** @type {(values: Record<string, string>, isOverride: boolean) => Promise<void>} */
-  async function create(json, inherit) {
-    created = await send("POST", "peering/token", { json, query: { inherit } }).catch(offerOverride(INHERIT));
+  /** @type {(values: Record<string, string>, override?: Override) => Promise<void>} */
+  async function create(json, override) {
+    created = await send("POST", "peering/token", { json, query: override }).catch(offerOverride(INHERIT));
   }
   if (!(await dialog("Invite a peer", "Create token", create, nameField()))) return;
   page.refresh();
@@ -131,10 +132,10 @@ async function invite(page) {
 
 /** @param {Page} page */
 function accept(page) {
-  /** @type {(values: Record<string, string>, isOverride: boolean) => Promise<void>} */
-  async function submit(json, inherit) {
-    const establish = () => send("POST", "peering/establish", { json, query: { inherit } });
-    const trial = send("POST", "peering/establish", { json, query: { inherit, "dry-run": true } });
+  /** @type {(values: Record<string, string>, override?: Override) => Promise<void>} */
+  async function submit(json, override) {
+    const establish = () => send("POST", "peering/establish", { json, query: override });
+    const trial = send("POST", "peering/establish", { json, query: { ...override, "dry-run": true } });
     const notices = warnings(await trial.catch(offerOverride(INHERIT)));
     await (notices.length
       ? dialog(`Peer with ${json.PeerName}`, "Peer anyway", establish, notices)
@@ -157,8 +158,8 @@ function remove(page, name, cas) {
     `All calls to and from ${name} fail. A new peering needs a new token.`,
     "Delete",
     async () => {
-      await send("DELETE", path`peering/${name}`, { query: { cas } });
-      announce(`Deleted the peering ${name}`, { service: ["*"], tokens: true });
+      const written = await write("DELETE", path`peering/${name}`, { query: { cas } });
+      announce(`Deleted the peering ${name}`, written);
       await page.refresh();
     },
   );

@@ -73,7 +73,8 @@ async def test_strict_apply_refuses_only_an_unmatched_deny_and_only_on_request(s
         ("?unmatched", allow("Cart/Empty"), [], 200),
         ("", deny("Cart/Get"), [], 200),
     ):
-        body = {"Entries": [permissions(rule, REST)], "Strict": True, "Accept": [*accept, "lost-guard"]}
+        plan = await shop.plan(permissions(rule, REST))
+        body = {"Entries": [permissions(rule, REST)], "Strict": True, "Accept": [*accept, plan["Accept"]]}
         assert (await shop.call("PUT", f"/v1/mesh/apply{query}", body))[0] == status
 
 

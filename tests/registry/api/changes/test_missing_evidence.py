@@ -11,7 +11,7 @@ from tests.support.control_plane.acl_registry import MANAGEMENT
 from tests.support.control_plane.changes import entry, intentions
 from weft.pb.catalog.v1.peering_pb2 import InvitePeer, RedeemPeeringToken
 from weft.pb.server.v1.server_pb2 import ReportRequest
-from weft.protocol.change_risks import Risk
+from weft.protocol.change_risks import INTENTS
 
 NEW_PROTOCOL = entry("defaults", Protocol="http")
 PEER_ALLOWED = entry("intentions", Sources=[{"Name": "web", "Peer": "west", "Action": "allow"}])
@@ -170,7 +170,7 @@ async def test_new_leader_does_not_pass_the_end_of_an_export_that_the_log_knows_
     await shop.run(2, lambda: shop.received(GOOD, by="web@west"))
     shop.elect()
     await shop.run(waits_s)
-    number = await shop.apply(exports("stock"), Watch="5s", Strict=strict, Accept=list(Risk))
+    number = await shop.apply(exports("stock"), Watch="5s", Strict=strict, Accept=list(INTENTS))
     await shop.run(17)
     assert await outcome(shop, number) == "in-doubt"
 

@@ -7,6 +7,7 @@ import pytest
 from registry.catalog.cross_table import history
 from tests.support.control_plane.acl_registry import MANAGEMENT
 from tests.support.control_plane.changes import default, entry, intentions, router
+from tests.support.refusals import id_in
 
 OPEN = intentions(web="allow")
 CLOSED = intentions(web="deny")
@@ -45,11 +46,41 @@ async def refusal(shop, *entries, **options):
     [([OPEN], {}), ([OPEN], GIT | {"Watch": "15s"}), ([router()], GIT), ([], {})],
     ids=["without an owner", "watched", "entry is new to the folder", "first apply"],
 )
-async def test_apply_erases_a_deny_only_if_it_accepts_drift(shop, route, applied, options):
+async def test_apply_erases_a_deny_only_with_the_id_of_its_refusal(shop, route, applied, options):
     await shop.apply(*applied, Owner=options.get("Owner", ""))
     await shop.told(*DENIALS[route])
-    assert "--accept drift" in await refusal(shop, OPEN, **options)
-    assert await shop.apply(OPEN, Accept=["drift"], **options)
+    accept = id_in(await refusal(shop, OPEN, **options))
+    assert accept == id_in(await refusal(shop, OPEN, Accept=["drift", "takeover", "empty"], **options))
+    assert accept == (await shop.plan(OPEN, Owner=options.get("Owner", "")))["Accept"]
+    assert await shop.apply(OPEN, Accept=[accept], **options)
+    await shop.told(*DENIALS[route])
+    await refusal(shop, OPEN, Accept=[accept], **options)  # the id fits no later deny
+
+
+async def test_drift_that_opens_nothing_can_be_accepted_by_name(shop):
+    await shop.apply(router(), **GIT)
+    await shop.told("PUT", "/v1/config", router(NumRetries=1))
+    await refusal(shop, router(NumRetries=2), **GIT)
+    assert await shop.apply(router(NumRetries=2), Accept=["drift"], **GIT)
+
+
+async def test_fix_after_an_undo_applies_but_the_undone_version_does_not(shop):
+    await shop.apply(router(), **GIT)
+    await shop.told("PUT", f"/v1/mesh/undo/{await shop.apply(router(NumRetries=1), **GIT)}")
+    assert "the undo of" in await refusal(shop, router(NumRetries=1), **GIT)
+    assert await shop.apply(router(NumRetries=2), **GIT)
+
+
+async def test_second_folder_of_an_owner_does_not_prune_the_first(shop):
+    await shop.apply(CLOSED, **GIT)
+    assert "deletes all entries of git" in await refusal(shop, router(), Prune=True, **GIT)
+    assert "removes a deny" in await refusal(shop, router(), Prune=True, Accept=["empty"], **GIT)
+
+
+async def test_folder_does_not_outrank_the_deny_of_an_entry_that_it_lacks(shop):
+    await shop.apply(router(), **GIT)
+    await shop.told("PUT", "/v1/connect/intentions/exact?source=web&destination=*", {"Action": "deny"})
+    assert "the deny of web => *" in await refusal(shop, router(), OPEN, **GIT)
 
 
 @pytest.mark.parametrize("removal", REMOVALS)
@@ -62,9 +93,9 @@ async def test_no_folder_brings_back_a_removed_caller(shop, removal, first, then
     await (shop.apply(OPEN, **first) if first else shop.told("PUT", "/v1/config", OPEN))
     for write in REMOVALS[removal]:
         await shop.told(*write)
-    text = await refusal(shop, intentions(web="allow", jobs="allow"), Accept=["takeover"], **then)
-    assert "--accept drift" in text
-    assert await shop.apply(OPEN, Accept=["takeover", "drift"], **then)
+    text = await refusal(shop, intentions(web="allow", jobs="allow"), Accept=["takeover", "drift"], **then)
+    assert "against what somebody else has written" in text and "web → orders" in text
+    assert await shop.apply(OPEN, Accept=[id_in(await refusal(shop, OPEN, **then))], **then)
 
 
 @pytest.mark.parametrize(
@@ -103,13 +134,13 @@ async def test_prune_does_not_erase_a_later_deny(shop):
 async def test_apply_does_not_erase_the_deny_of_a_folder_without_an_owner(shop):
     await shop.apply(router(), **GIT)
     await shop.apply(CLOSED)
-    assert "--accept drift" in await refusal(shop, router(), OPEN, **GIT)
+    assert id_in(await refusal(shop, router(), OPEN, **GIT))
 
 
 async def test_accepting_a_takeover_does_not_accept_drift(shop):
     await shop.apply(OPEN, **GIT)
     await shop.told(*DENIALS["intention"])
-    assert "--accept drift" in await refusal(shop, OPEN, Owner="other", Accept=["takeover"])
+    assert id_in(await refusal(shop, OPEN, Owner="other", Accept=["takeover"]))
 
 
 @pytest.mark.parametrize(
@@ -124,7 +155,7 @@ async def test_first_apply_keeps_a_guard_that_the_history_has_forgotten(shop, mo
     monkeypatch.setattr(history, "CHANGES_MAX", 1)
     for written in default("deny"), guarded, router():
         await shop.told("PUT", "/v1/config", written)
-    assert "--accept drift" in await refusal(shop, open_)
+    assert id_in(await refusal(shop, open_))
 
 
 async def test_first_apply_of_an_edited_export_and_later_edits_need_no_flag(shop):
@@ -142,12 +173,12 @@ async def test_first_apply_of_an_edited_export_and_later_edits_need_no_flag(shop
 )
 async def test_empty_folder_and_takeover_must_be_accepted(shop, risk, entries, options):
     await shop.apply(OPEN, **GIT)
-    assert f"--accept {risk}" in await refusal(shop, *entries, **options)
+    assert id_in(await refusal(shop, *entries, **options))
     assert await shop.apply(*entries, Accept=[risk], **options)
 
 
 async def test_permissive_mode_is_a_lost_guard(shop):
     await shop.apply({"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True})
     permissive = entry("defaults", MutualTLSMode="permissive")
-    assert "--accept lost-guard" in await refusal(shop, permissive, Strict=True)
+    assert id_in(await refusal(shop, permissive, Strict=True))
     assert await shop.apply(permissive)

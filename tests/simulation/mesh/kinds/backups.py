@@ -3,8 +3,11 @@
 import random
 from typing import NamedTuple
 
+from tests.support.refusals import id_in
+
 from ...system.kernel import KERNEL
 from .. import procedures
+from ..access import is_stored
 from ..hosts import TOKEN_FILE, Unit
 from ..procedures import Procedure, until
 from ..promises import Edge
@@ -62,10 +65,10 @@ def _restore(world: World, draw: random.Random, backup: Backup) -> None:
     host.write("restored.snap", backup.snapshot)
     done = host.run(RESTORE)
     reopened = [edge for edge, is_allowed in changed.items() if is_allowed and before[edge] is False]
-    world.check(bool(done.exit_code) or not reopened, "access", "a restore undid a deny unasked")
-    if "--accept-widening" in done.errors:
-        done = host.run(f"{RESTORE} --accept-widening")
-    if not done.exit_code:
+    world.check(not (is_stored(done) and reopened), "access", "a restore undid a deny unasked")
+    if accept := id_in(done.errors):
+        done = host.run(f"{RESTORE} --accept {accept}")
+    if is_stored(done):
         promises.is_allowed |= {edge: it for edge, it in changed.items() if before[edge] is not None}
 
 

@@ -11,6 +11,8 @@ import signal
 from collections.abc import Callable, Collection
 from functools import partial
 
+from tests.support.refusals import id_in
+
 from ...system.kernel import KERNEL, sleep
 from ..access import is_stored, unconfirmed_by
 from ..cluster import Cluster, NotPossible
@@ -81,11 +83,11 @@ class Border:
     def peer(self) -> bool:
         self.is_peered = None
         self._before(SERVICES, may_allow=True)
-        invited = self._inviter.run(KERNEL.draw, f"weft peering invite {self._dialler.name} --inherit")
+        invited = _inheriting(self._inviter.shell(KERNEL.draw), f"weft peering invite {self._dialler.name}")
         if invited.exit_code:
             return False
         (host := self._dialler.shell(KERNEL.draw)).write("peer.token", invited.output)
-        accepted = host.run(f"weft peering accept peer.token --name {self._inviter.name} --inherit")
+        accepted = _inheriting(host, f"weft peering accept peer.token --name {self._inviter.name}")
         if accepted.exit_code and "joined, but" not in accepted.errors:
             return False
         self.is_peered = True
@@ -255,3 +257,8 @@ def restart_gateway(world: World, draw: random.Random, _border: Border) -> None:
     else:
         world.say(f"{gateway.host}$ kill -KILL <{gateway.name}>")
         gateway.process.signal(signal.SIGKILL)
+
+
+def _inheriting(host, command):
+    done = host.run(command)
+    return host.run(f"{command} --accept {accept}") if (accept := id_in(done.errors)) else done

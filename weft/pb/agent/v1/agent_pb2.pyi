@@ -440,6 +440,7 @@ class Hello(_message.Message):
     SEAT_FIELD_NUMBER: _builtins.int
     HAS_STAYED_FIELD_NUMBER: _builtins.int
     IS_EPHEMERAL_FIELD_NUMBER: _builtins.int
+    NEEDS_TOKEN_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """UUID"""
     address: _builtins.str
@@ -451,6 +452,8 @@ class Hello(_message.Message):
     has_stayed: _builtins.bool
     """servers have accepted this data directory with this `seat` before"""
     is_ephemeral: _builtins.bool
+    needs_token: _builtins.bool
+    """the agent writes its node with the token that it got when it joined"""
     @_builtins.property
     def tagged_addresses(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -466,10 +469,11 @@ class Hello(_message.Message):
         seat: _builtins.str = ...,
         has_stayed: _builtins.bool = ...,
         is_ephemeral: _builtins.bool = ...,
+        needs_token: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "has_stayed", b"has_stayed", "is_ephemeral", b"is_ephemeral", "meta", b"meta", "node_id", b"node_id", "seat", b"seat", "tagged_addresses", b"tagged_addresses", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "has_stayed", b"has_stayed", "is_ephemeral", b"is_ephemeral", "meta", b"meta", "needs_token", b"needs_token", "node_id", b"node_id", "seat", b"seat", "tagged_addresses", b"tagged_addresses", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -480,20 +484,48 @@ class KeepAlive(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     TROUBLES_FIELD_NUMBER: _builtins.int
+    CACHED_TOKENS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def troubles(self) -> _containers.RepeatedCompositeFieldContainer[_trouble_pb2.Trouble]: ...
+    @_builtins.property
+    def cached_tokens(self) -> Global___CachedTokens:
+        """in a stream's first heartbeat, and after each change"""
+
     def __init__(
         self,
         *,
         troubles: _abc.Iterable[_trouble_pb2.Trouble] | None = ...,
+        cached_tokens: Global___CachedTokens | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cached_tokens", b"cached_tokens"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["troubles", b"troubles"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cached_tokens", b"cached_tokens", "troubles", b"troubles"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___KeepAlive: _TypeAlias = KeepAlive  # noqa: Y015
+
+@_typing.final
+class CachedTokens(_message.Message):
+    """The tokens that the agent would accept in an outage, by their accessors. "*" is any."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["names", b"names"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CachedTokens: _TypeAlias = CachedTokens  # noqa: Y015
 
 @_typing.final
 class Ending(_message.Message):
@@ -534,6 +566,8 @@ class LeaseReply(_message.Message):
     RESTORED_INDEX_FIELD_NUMBER: _builtins.int
     IS_LEADERLESS_FIELD_NUMBER: _builtins.int
     IS_EPHEMERAL_FIELD_NUMBER: _builtins.int
+    OUTDATED_TOKENS_FIELD_NUMBER: _builtins.int
+    LACKS_TOKEN_FIELD_NUMBER: _builtins.int
     LINEAGE_FIELD_NUMBER: _builtins.int
     keepalive_ms: _builtins.int
     signing_key_id: _builtins.bytes
@@ -553,6 +587,8 @@ class LeaseReply(_message.Message):
     """the agent then looks for a server that knows a leader"""
     is_ephemeral: _builtins.bool
     """the servers treat the node as ephemeral"""
+    lacks_token: _builtins.bool
+    """That token was deleted. The stream ends, because a lease would vouch for checks that nobody updates."""
     @_builtins.property
     def agent_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """host:port of the servers' ports for agents. Set in the first reply, and after each change."""
@@ -563,6 +599,10 @@ class LeaseReply(_message.Message):
 
     @_builtins.property
     def https_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def outdated_tokens(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The agent looks these cached tokens up again, or forgets them, and then sends its heartbeat at once."""
+
     @_builtins.property
     def lineage(self) -> Global___Lineage: ...
     def __init__(
@@ -581,11 +621,13 @@ class LeaseReply(_message.Message):
         restored_index: _builtins.int = ...,
         is_leaderless: _builtins.bool = ...,
         is_ephemeral: _builtins.bool = ...,
+        outdated_tokens: _abc.Iterable[_builtins.str] | None = ...,
+        lacks_token: _builtins.bool = ...,
         lineage: Global___Lineage | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lineage", b"lineage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent_addresses", b"agent_addresses", "grpc_addresses", b"grpc_addresses", "held_by", b"held_by", "https_addresses", b"https_addresses", "is_ephemeral", b"is_ephemeral", "is_failed", b"is_failed", "is_leaderless", b"is_leaderless", "is_seated", b"is_seated", "keepalive_ms", b"keepalive_ms", "lineage", b"lineage", "now_unix_ms", b"now_unix_ms", "restored_index", b"restored_index", "signing_key_id", b"signing_key_id", "waits", b"waits"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent_addresses", b"agent_addresses", "grpc_addresses", b"grpc_addresses", "held_by", b"held_by", "https_addresses", b"https_addresses", "is_ephemeral", b"is_ephemeral", "is_failed", b"is_failed", "is_leaderless", b"is_leaderless", "is_seated", b"is_seated", "keepalive_ms", b"keepalive_ms", "lacks_token", b"lacks_token", "lineage", b"lineage", "now_unix_ms", b"now_unix_ms", "outdated_tokens", b"outdated_tokens", "restored_index", b"restored_index", "signing_key_id", b"signing_key_id", "waits", b"waits"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

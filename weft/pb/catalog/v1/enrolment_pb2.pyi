@@ -349,6 +349,7 @@ class AgentReport(_message.Message):
     EXPECTED_INDEX_FIELD_NUMBER: _builtins.int
     IS_EPHEMERAL_FIELD_NUMBER: _builtins.int
     SUSPENDS_CREDENTIALS_FIELD_NUMBER: _builtins.int
+    HAS_STOPPED_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     verdict: Global___AgentReport.Verdict.ValueType
     expected_index: _builtins.int
@@ -357,6 +358,8 @@ class AgentReport(_message.Message):
     """ALIVE stores it in the member"""
     suspends_credentials: _builtins.bool
     """for GONE, if the node is not ephemeral"""
+    has_stopped: _builtins.bool
+    """for SILENT: the agent has announced its stop"""
     @_builtins.property
     def row(self) -> _state_pb2.Node:
         """For ALIVE: the row to register if the catalog lacks the node."""
@@ -370,10 +373,11 @@ class AgentReport(_message.Message):
         expected_index: _builtins.int = ...,
         is_ephemeral: _builtins.bool = ...,
         suspends_credentials: _builtins.bool = ...,
+        has_stopped: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["row", b"row"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_index", b"expected_index", "is_ephemeral", b"is_ephemeral", "node", b"node", "row", b"row", "suspends_credentials", b"suspends_credentials", "verdict", b"verdict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_index", b"expected_index", "has_stopped", b"has_stopped", "is_ephemeral", b"is_ephemeral", "node", b"node", "row", b"row", "suspends_credentials", b"suspends_credentials", "verdict", b"verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -160,8 +160,11 @@ class Heartbeat(_message.Message):
 
     TROUBLES_FIELD_NUMBER: _builtins.int
     HAS_UNSAVED_RULES_FIELD_NUMBER: _builtins.int
+    OTHER_PROCESSES_FIELD_NUMBER: _builtins.int
     has_unsaved_rules: _builtins.bool
     """as in Ack; when it turns false, the proxy sends a Heartbeat unasked"""
+    other_processes: _builtins.int
+    """as in Hello; the proxy sends a change unasked"""
     @_builtins.property
     def troubles(self) -> _containers.RepeatedCompositeFieldContainer[_trouble_pb2.Trouble]: ...
     def __init__(
@@ -169,10 +172,11 @@ class Heartbeat(_message.Message):
         *,
         troubles: _abc.Iterable[_trouble_pb2.Trouble] | None = ...,
         has_unsaved_rules: _builtins.bool = ...,
+        other_processes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_unsaved_rules", b"has_unsaved_rules", "troubles", b"troubles"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_unsaved_rules", b"has_unsaved_rules", "other_processes", b"other_processes", "troubles", b"troubles"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -300,8 +304,14 @@ class Hello(_message.Message):
     FEATURES_FIELD_NUMBER: _builtins.int
     DATA_PLANE_FIELD_NUMBER: _builtins.int
     CALLED_FIELD_NUMBER: _builtins.int
+    PROCESS_ID_FIELD_NUMBER: _builtins.int
+    OTHER_PROCESSES_FIELD_NUMBER: _builtins.int
     sidecar_version: _builtins.str
     """A server refuses a proxy that is older than the previous release, with FAILED_PRECONDITION."""
+    process_id: _builtins.bytes
+    """random; the same on all streams that one process opens for the instance"""
+    other_processes: _builtins.int
+    """So many further processes of the instance are known to run, as after a hot restart. Each must confirm."""
     @_builtins.property
     def versions(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Resource name -> version the sidecar already holds (a cached snapshot).
@@ -326,10 +336,12 @@ class Hello(_message.Message):
         features: _abc.Iterable[_builtins.str] | None = ...,
         data_plane: Global___DataPlane | None = ...,
         called: Global___Called | None = ...,
+        process_id: _builtins.bytes = ...,
+        other_processes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["called", b"called", "data_plane", b"data_plane"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["called", b"called", "data_plane", b"data_plane", "features", b"features", "sidecar_version", b"sidecar_version", "versions", b"versions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["called", b"called", "data_plane", b"data_plane", "features", b"features", "other_processes", b"other_processes", "process_id", b"process_id", "sidecar_version", b"sidecar_version", "versions", b"versions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

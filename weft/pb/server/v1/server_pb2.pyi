@@ -234,15 +234,27 @@ class ProxiesRequest(_message.Message):
     CHECKS_STATE_FIELD_NUMBER: _builtins.int
     CONFIRMING_FIELD_NUMBER: _builtins.int
     HEARS_AGENTS_FIELD_NUMBER: _builtins.int
+    TOKENS_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
     checks_state: _builtins.bool
     """the server first compares its proxies with what the cluster has committed"""
     hears_agents: _builtins.bool
-    """If set, the answer has no proxies. The server waits for the next heartbeat of each of its agents."""
+    """If set, the answer has no proxies. The server tells its agents that `tokens` are outdated, and waits for
+    their next heartbeats.
+    """
     @_builtins.property
     def confirming(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """If set, the answer has only these proxies, each once, and also those whose stream has ended. It then
         names them by the keys of their own rows, and not by their applications'.
         """
+
+    @_builtins.property
+    def tokens(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Without `hears_agents`, the answer has only `sightings` of these tokens. "*" is any."""
+
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """with `hears_agents`: only their agents, unless it is empty"""
 
     def __init__(
         self,
@@ -250,10 +262,12 @@ class ProxiesRequest(_message.Message):
         checks_state: _builtins.bool = ...,
         confirming: _abc.Iterable[_builtins.str] | None = ...,
         hears_agents: _builtins.bool = ...,
+        tokens: _abc.Iterable[_builtins.str] | None = ...,
+        nodes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["checks_state", b"checks_state", "confirming", b"confirming", "hears_agents", b"hears_agents"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checks_state", b"checks_state", "confirming", b"confirming", "hears_agents", b"hears_agents", "nodes", b"nodes", "tokens", b"tokens"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -266,6 +280,7 @@ class ProxiesResponse(_message.Message):
     PROXIES_FIELD_NUMBER: _builtins.int
     HAS_HEARD_AGENTS_FIELD_NUMBER: _builtins.int
     HEARD_AGENTS_FIELD_NUMBER: _builtins.int
+    SIGHTINGS_FIELD_NUMBER: _builtins.int
     has_heard_agents: _builtins.bool
     """set with `heard_agents`, or a server of 0.6.0 takes all agents as heard"""
     @_builtins.property
@@ -274,20 +289,96 @@ class ProxiesResponse(_message.Message):
     def heard_agents(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the nodes whose heartbeat has arrived"""
 
+    @_builtins.property
+    def sightings(self) -> Global___Sightings: ...
     def __init__(
         self,
         *,
         proxies: _abc.Iterable[Global___ProxyStatus] | None = ...,
         has_heard_agents: _builtins.bool = ...,
         heard_agents: _abc.Iterable[_builtins.str] | None = ...,
+        sightings: Global___Sightings | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["sightings", b"sightings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_heard_agents", b"has_heard_agents", "heard_agents", b"heard_agents", "proxies", b"proxies"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_heard_agents", b"has_heard_agents", "heard_agents", b"heard_agents", "proxies", b"proxies", "sightings", b"sightings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ProxiesResponse: _TypeAlias = ProxiesResponse  # noqa: Y015
+
+@_typing.final
+class Sightings(_message.Message):
+    """What one server knows of some tokens at the agents. The maps have the age of the newest sign, by node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class WithSEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.float
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.float = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class WithoutSEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.float
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.float = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    UPTIME_S_FIELD_NUMBER: _builtins.int
+    WITH_S_FIELD_NUMBER: _builtins.int
+    WITHOUT_S_FIELD_NUMBER: _builtins.int
+    uptime_s: _builtins.float
+    @_builtins.property
+    def with_s(self) -> _containers.ScalarMap[_builtins.str, _builtins.float]:
+        """the agent had one of the tokens"""
+
+    @_builtins.property
+    def without_s(self) -> _containers.ScalarMap[_builtins.str, _builtins.float]:
+        """it had none"""
+
+    def __init__(
+        self,
+        *,
+        uptime_s: _builtins.float = ...,
+        with_s: _abc.Mapping[_builtins.str, _builtins.float] | None = ...,
+        without_s: _abc.Mapping[_builtins.str, _builtins.float] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["uptime_s", b"uptime_s", "with_s", b"with_s", "without_s", b"without_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Sightings: _TypeAlias = Sightings  # noqa: Y015
 
 @_typing.final
 class ProxyStatus(_message.Message):
@@ -307,6 +398,8 @@ class ProxyStatus(_message.Message):
     CONFIRMED_INDEX_FIELD_NUMBER: _builtins.int
     HAS_LEFT_FIELD_NUMBER: _builtins.int
     HAS_UNSAVED_RULES_FIELD_NUMBER: _builtins.int
+    PROCESS_ID_FIELD_NUMBER: _builtins.int
+    OTHER_PROCESSES_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     service: _builtins.str
     sidecar_version: _builtins.str
@@ -328,6 +421,9 @@ class ProxyStatus(_message.Message):
     """its stream has ended; with `refused`, because the proxy is too old"""
     has_unsaved_rules: _builtins.bool
     """as in weft.mesh.v1.Ack"""
+    process_id: _builtins.bytes
+    """these two as in weft.mesh.v1.Hello"""
+    other_processes: _builtins.int
     @_builtins.property
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the features in the proxy's Hello that the server knows"""
@@ -353,10 +449,12 @@ class ProxyStatus(_message.Message):
         confirmed_index: _builtins.int = ...,
         has_left: _builtins.bool = ...,
         has_unsaved_rules: _builtins.bool = ...,
+        process_id: _builtins.bytes = ...,
+        other_processes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["data_plane", b"data_plane"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_index", b"confirmed_index", "data_plane", b"data_plane", "features", b"features", "has_left", b"has_left", "has_unsaved_rules", b"has_unsaved_rules", "index", b"index", "instance_key", b"instance_key", "is_stale", b"is_stale", "refused", b"refused", "sent_index", b"sent_index", "service", b"service", "sidecar_version", b"sidecar_version", "since_unix_ms", b"since_unix_ms", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_index", b"confirmed_index", "data_plane", b"data_plane", "features", b"features", "has_left", b"has_left", "has_unsaved_rules", b"has_unsaved_rules", "index", b"index", "instance_key", b"instance_key", "is_stale", b"is_stale", "other_processes", b"other_processes", "process_id", b"process_id", "refused", b"refused", "sent_index", b"sent_index", "service", b"service", "sidecar_version", b"sidecar_version", "since_unix_ms", b"since_unix_ms", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

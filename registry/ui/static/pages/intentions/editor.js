@@ -1,18 +1,20 @@
 /** The dialog for one intention. Before the user saves, it shows what the change would have done. */
 
-import { ApiError, get, send, unless } from "../../lib/api.js";
+import { ApiError, get, unless } from "../../lib/api.js";
 import { ownerNotice } from "../../lib/changes.js";
-import { announce } from "../../lib/confirmations.js";
+import { announce, write } from "../../lib/confirmations.js";
 import { dialog, inform } from "../../lib/dialog.js";
 import { h, redraw } from "../../lib/dom.js";
 import { field, valuesOf } from "../../lib/form.js";
 import { clock, messageOf, plural, withLocalTimes } from "../../lib/format.js";
 import { isPartial } from "../../lib/hidden.js";
+import { offerOverride } from "../../lib/refusals.js";
 import { may } from "../../lib/rights.js";
-import { code, facts, notice, toast } from "../../lib/widgets.js";
+import { code, facts, notice } from "../../lib/widgets.js";
 import { actionBadge, actionOf, decider, nameOf, ownerOf, pairName, sourceOf } from "./rules.js";
 
 /** @import { Values } from "../../lib/form.js" */
+/** @import { Override } from "../../lib/refusals.js" */
 /** @import { Page } from "../../lib/router.js" */
 /** @import { Intention, Listing } from "./rules.js" */
 /** @typedef {{source: string, destination: string}} Pair */
@@ -159,7 +161,12 @@ async function open(page, title, { old, draft, listing }, pairOf, introduction) 
     if (question === lastQuestion) redraw(effect, shown);
   }
 
-  const saved = dialog(title, "Save", (values) => save(pairOf(values), old, values), inputs);
+  const saved = dialog(
+    title,
+    "Save",
+    (values, override) => save(pairOf(values), old, values, override),
+    inputs,
+  );
   changed();
   if (await saved) await page.refresh();
 }
@@ -210,30 +217,29 @@ async function preview(query) {
  * @param {Pair} pair
  * @param {Intention | null} old
  * @param {Values} values
+ * @param {Override} [override]
  */
-async function save(pair, old, { action, permissions, description }) {
+async function save(pair, old, { action, permissions, description }, override) {
   const name = pairName(pair.source, pair.destination);
-  /** @param {unknown} error */
+  /** @type {(error: unknown) => never} */
   function explain(error) {
     if (!(error instanceof ApiError && error.code === "changed")) throw error;
     throw new Error(
       `The intention ${name} ${old ? "has changed meanwhile" : "exists already"}. Cancel, and open it again.`,
     );
   }
-  const query = { ...pair, cas: old?.ModifyIndex ?? 0 };
-  const loss = { service: [pair.destination] };
+  const query = { ...pair, ...override, cas: old?.ModifyIndex ?? 0 };
   if (action === "delete") {
-    await send("DELETE", EXACT, { query }).catch(explain);
-    if (old?.Action === "deny") return toast(`Deleted ${name}.`);
-    return announce(`Deleted ${name}`, loss, await remainingAccess(pair));
+    const deleted = await write("DELETE", EXACT, { query }).catch(explain);
+    return announce(`Deleted ${name}`, deleted, old?.Action === "deny" ? "" : await remainingAccess(pair));
   }
   const decision =
     action === "permissions" ? { Permissions: parsePermissions(permissions) } : { Action: action };
-  await send("PUT", EXACT, { query, json: { ...decision, Description: description, Meta: old?.Meta } }).catch(
-    explain,
-  );
-  if (action === "allow") toast(`Saved ${name}.`);
-  else announce(`Saved ${name}`, loss, action === "deny" ? await remainingAccess(pair) : "");
+  const json = { ...decision, Description: description, Meta: old?.Meta };
+  const written = await write("PUT", EXACT, { query, json })
+    .catch(explain)
+    .catch(offerOverride("Save anyway"));
+  announce(`Saved ${name}`, written, action === "deny" ? await remainingAccess(pair) : "");
 }
 
 /** @param {string} text */

@@ -144,13 +144,13 @@ function against(label, limit, old) {
  * @param {(typeof ACTIONS)[number]} action
  */
 async function act({ page, name }, canary, { command, label, isSafe, effect }) {
-  /** @type {(values: Record<string, string>, isOverride: boolean) => Promise<void>} */
-  async function submit({ Reason }, Force) {
+  /** @type {(values: Record<string, string>, override?: object) => Promise<void>} */
+  async function submit({ Reason }, override) {
     /** @param {Canary} seen */
     const sendFor = (seen) =>
       send("PUT", path`mesh/canary/${command}/${name}`, {
         query: { cas: seen.ModifyIndex },
-        json: { Reason, Force },
+        json: { Reason, Force: Boolean(override) },
       });
     /** @param {unknown} error */
     async function followStep(error) {

@@ -5,6 +5,7 @@ import pytest
 from tests.support.control_plane.registry import running_registry
 
 AUTHORIZER = {"ExtAuthz": {"Service": "auth"}}
+PATHS_AS_SENT = {"HTTP": {"Incoming": {"RequestNormalization": {"InsecureDisablePathNormalization": True}}}}
 HTTP = {"Protocol": "http"}
 PERMISSIONS = {"Name": "web", "Permissions": [{"Port": "admin", "Action": "allow"}]}
 
@@ -34,14 +35,16 @@ def listeners(*ports):
         ("service-intentions/orders", [sources(web="allow"), {"Sources": [PERMISSIONS]}], True),
         ("service-intentions/orders", [sources(web="allow"), None], True),
         ("service-intentions/orders", [sources(web="deny"), None], False),
-        ("default-intention/*", [{"Action": "deny"}], True),
+        ("default-intention/*", [{"Action": "deny"}], False),
+        ("default-intention/*", [{"Action": "audit"}, {"Action": "deny"}], True),
         ("default-intention/*", [{"Action": "deny"}, {"Action": "audit"}], False),
         ("default-intention/*", [{"Action": "audit"}, None], True),
         ("service-defaults/orders", [HTTP], False),
         ("service-defaults/orders", [HTTP, HTTP | AUTHORIZER], True),
         ("service-defaults/orders", [HTTP | AUTHORIZER, HTTP], False),
-        ("service-defaults/orders", [HTTP, None], True),
-        ("proxy-defaults/global", [{"MutualTLSMode": "strict"}], True),
+        ("service-defaults/orders", [HTTP, None], False),
+        ("mesh/mesh", [PATHS_AS_SENT, {}], True),
+        ("mesh/mesh", [{}, PATHS_AS_SENT], False),
         ("proxy-defaults/global", [{"Config": {"protocol": "http"}}], False),
         ("exported-services/default", [exports(db="east"), exports(db="east west", web="east")], False),
         ("exported-services/default", [exports(db="east west"), exports(db="east")], True),
@@ -53,7 +56,7 @@ def listeners(*ports):
 )
 async def test_last_write_of_an_entry_is_checked_only_if_it_is_a_loss(key, versions, is_loss):
     kind, name = key.split("/")
-    async with running_registry() as client:
+    async with running_registry(default_allow=False) as client:
         for version in versions:
             if version:
                 await client.put("/v1/config", {"Kind": kind, "Name": name} | version)
@@ -63,7 +66,7 @@ async def test_last_write_of_an_entry_is_checked_only_if_it_is_a_loss(key, versi
 
 
 async def test_an_allow_that_follows_at_once_does_not_hide_a_loss():
-    async with running_registry() as client:
+    async with running_registry(default_allow=False) as client:
         await client.put("/v1/config", {"Kind": "service-intentions", "Name": "db"} | sources(web="deny"))
         await client.put("/v1/connect/intentions/exact?source=job&destination=db", {"Action": "allow"})
         assert (await client.get("/v1/mesh/enforcement?entry=service-intentions/db"))["Services"] == ["db"]

@@ -1,9 +1,13 @@
-"""Sans-IO. Finds the ACL rights and logins that one state grants and another does not."""
+"""Finds the ACL rights and logins that one state grants and another does not."""
 
-from collections.abc import Generator, Iterator
+from collections import defaultdict
+from collections.abc import Generator, Iterable, Iterator
 from dataclasses import replace
-from functools import lru_cache
+from functools import cached_property, lru_cache, partial
+from itertools import batched
 from typing import Any
+
+from weft.protocol.peers import qualified
 
 from ..acl.access import PLAIN, Access, Grant
 from ..acl.authorizer import Authorizer
@@ -15,11 +19,22 @@ from ..catalog.tables.acl_auth_methods import AUTH_METHODS, AuthMethod
 from ..catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
 from ..catalog.tables.acl_policies import POLICIES, POLICIES_BY_NAME
 from ..catalog.tables.acl_roles import NO_GRANTS, ROLES, ROLES_BY_NAME, Grants
-from ..catalog.tables.acl_tokens import ANONYMOUS, ANONYMOUS_ACCESSOR, TOKENS, get_token
-from ..catalog.tables.shared_roles import ROLE_IMPORTS, exported_to
+from ..catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR, TOKENS, Token, get_token
+from ..catalog.tables.imported_acl import IMPORTED_ACL, TOKEN
+from ..catalog.tables.peerings import PEERINGS, established_peer
+from ..catalog.tables.shared_roles import (
+    ROLE_EXPORTS,
+    ROLE_IMPORTS,
+    TOKEN_BLOCKS,
+    exported_to,
+    peers_with_token,
+)
+from ..changes.access.finding import States
 from ..identity.resolve import policy_texts
+from .changed import changed_rows
 
 _CACHED_MAX = 1024
+_TOKENS_PER_STEP = 256
 _UNNAMED = "\0"  # after a prefix, it gives a name that no other rule has
 _TABLES: dict[str, Table[Any]] = {"policy": POLICIES, "role": ROLES}
 _BY_NAME: dict[str, Index[Any]] = {"policy": POLICIES_BY_NAME, "role": ROLES_BY_NAME}
@@ -33,9 +48,13 @@ class RightsComparison:
     def __init__(self, before: State, after: State, *, default_allow: bool) -> None:
         self._before = before
         self._after = after
+        self._states = States(before, after)
         self._default_allow = default_allow
         self._parse = lru_cache(_CACHED_MAX)(parse_rules)
         self._allows_more = lru_cache(_CACHED_MAX)(self._compare)
+        self._was = partial(_texts, before)
+        self._now = partial(_texts, after)
+        self._by_grants: dict[Grants, list[Token]] | None = None
 
     def widenings(self) -> Iterator[str | None]:
         """Yields a sentence for each. Yielding None lets other work run."""
@@ -43,6 +62,74 @@ class RightsComparison:
         yield from self._logins()
         yield from self._ceilings()
         yield from self._tokens()
+
+    def narrowed_tokens(self) -> Iterator[str | None]:
+        """Yields the accessor of each token that loses a right, or ends."""
+        for old, new in self._changed_tokens():
+            has_lost = old and (not new or self._allows_more(self._now(new.grants), self._was(old.grants)))
+            yield old.accessor_id if old and has_lost else None
+        for grants, tokens in (yield from self._relinked_tokens()).items():
+            if self._allows_more(self._now(grants), self._was(grants)):
+                yield from (token.accessor_id for token in tokens)
+            yield None
+        blocked = {new.token for _, new in changed_rows(self._states, TOKEN_BLOCKS) if new}
+        for consent in self._before[ROLE_IMPORTS].values():
+            kept = self._after[ROLE_IMPORTS].get((consent.peer,))
+            ceiling = _link("policy", kept.ceiling) if kept else NO_GRANTS
+            is_lower = self._reverse._is_wider_link(ceiling, _link("policy", consent.ceiling))
+            for row in (
+                self._before[IMPORTED_ACL].prefix((consent.peer, TOKEN)) if is_lower or blocked else ()
+            ):
+                yield qualified(row.id, row.peer) if is_lower or row.id in blocked else None
+
+    def peers_with_wider_copies(self, narrowed: Iterable[str]) -> Iterator[str | None]:
+        """Yields the peers that may go on granting what a shared role, or one of these tokens, has lost."""
+        peers = set[str]()
+        for accessor in narrowed if len(self._before[PEERINGS]) else ():
+            if token := self._before[TOKENS].get((accessor,)):
+                peers |= peers_with_token(self._before, token)
+            yield None
+        for old, new in changed_rows(self._states, TOKENS):
+            if old and new:
+                peers.update(exported_to(self._before, tuple({*old.grants.roles} - {*new.grants.roles})))
+        for key, export in self._before[ROLE_EXPORTS].items():
+            link = _link("role", export.role)
+            if key not in self._after[ROLE_EXPORTS] or self._reverse._is_wider_link(link, link):
+                peers.add(export.peer)
+            yield None
+        yield from (peer for peer in sorted(peers) if established_peer(self._after, peer))
+
+    @cached_property
+    def _reverse(self) -> RightsComparison:
+        return RightsComparison(self._after, self._before, default_allow=self._default_allow)
+
+    def _changed_tokens(self) -> Iterator[tuple[Token | None, Token | None]]:
+        accessors = {key[0] for key in self._before[TOKENS].changed_keys(self._after[TOKENS])}
+        if self._has_changed_links:
+            accessors.add(ANONYMOUS_ACCESSOR)
+        for accessor in sorted(accessors):
+            yield get_token(self._before, accessor), get_token(self._after, accessor)
+
+    def _relinked_tokens(self) -> Generator[None, None, dict[Grants, list[Token]]]:
+        """Returns the unchanged tokens by their grants, but only if a policy or role has changed."""
+        if self._by_grants is None:
+            found = defaultdict[Grants, list[Token]](list)
+            changed = {old.accessor_id for old, _ in self._changed_tokens() if old}
+            tokens = self._before[TOKENS].values() if self._has_changed_links else ()
+            for some in batched(tokens, _TOKENS_PER_STEP, strict=False):
+                for token in some:
+                    if token.accessor_id not in changed:
+                        found[token.grants].append(token)
+                yield
+            self._by_grants = found
+        return self._by_grants
+
+    @cached_property
+    def _has_changed_links(self) -> bool:
+        """A new policy or role counts only if a link leads to it already, as after a restore."""
+        is_restored = self._before.floor != self._after.floor
+        rows = (pair for table in _TABLES.values() for pair in changed_rows(self._states, table))
+        return any(old or is_restored for old, _ in rows)
 
     def has_manager(self, state: State) -> Generator[None, None, bool]:
         """Whether a token that never expires may write ACLs."""
@@ -56,18 +143,22 @@ class RightsComparison:
     def _policies_and_roles(self) -> Iterator[str | None]:
         """One that comes back or goes counts only through the tokens and logins that use it."""
         for kind, table in _TABLES.items():
-            for key, row in self._after[table].items():
+            for key, row in self._after[table].items() if self._has_changed_links else ():
                 link = _link(kind, key[0])
                 is_wider = key in self._before[table] and self._is_wider_link(link, link)
                 yield f"{kind} {row.name} grants more" if is_wider else None
 
     def _tokens(self) -> Iterator[str | None]:
-        tokens = self._after[TOKENS]
-        for token in (*tokens.values(), *[ANONYMOUS] * ((ANONYMOUS_ACCESSOR,) not in tokens)):
-            if present := get_token(self._before, token.accessor_id):
-                name = f"token {token.accessor_id}" + f" ({token.display_name})" * bool(token.display_name)
+        for grants, tokens in (yield from self._relinked_tokens()).items():
+            if self._allows_more(self._was(grants), self._now(grants)):
+                others = f", like {len(tokens) - 1:,} more with the same links" if tokens[1:] else ""
+                yield f"{_name_of(tokens[0])} gets more rights{others}"
+            yield None
+        for present, token in self._changed_tokens():
+            if present and token:
+                name = _name_of(token)
                 gained = tuple(role for role in token.grants.roles if role not in present.grants.roles)
-                if self._allows_more(_texts(self._before, present.grants), _texts(self._after, token.grants)):
+                if self._allows_more(self._was(present.grants), self._now(token.grants)):
                     yield f"{name} gets more rights"
                 elif peers := exported_to(self._after, gained):
                     yield f"{name} gets a role that is shared with {', '.join(peers)}"
@@ -82,15 +173,18 @@ class RightsComparison:
 
     def _logins(self) -> Iterator[str | None]:
         """Nobody can tell which claims a provider issues, so every difference in a condition counts."""
+        tables: list[Table[Any]] = [AUTH_METHODS, BINDING_RULES, POLICIES, ROLES]
+        if all(self._before[table] is self._after[table] for table in tables):
+            return
         for key, method in self._after[AUTH_METHODS].items():
             present = self._before[AUTH_METHODS].get(key)
             is_wider = present is None or _may_admit_more(present, method)
-            yield f"auth method {method.name} {'changes' if present else 'comes back'}" if is_wider else None
+            yield f"auth method {method.name} {'changes' if present else 'is added'}" if is_wider else None
         for key, rule in self._after[BINDING_RULES].items():
             known = self._before[BINDING_RULES].get(key)
             name = f"binding rule {rule.id} of {rule.auth_method}"
             if known is None or not same_content(rule, replace(known, description=rule.description)):
-                yield f"{name} {'changes' if known else 'comes back'}"
+                yield f"{name} {'changes' if known else 'is added'}"
             else:
                 yield from self._bound_links(rule, f"{name} grants more", self._after)
             yield None
@@ -154,6 +248,10 @@ def _requests(policies: list[Rules]) -> Iterator[tuple[str, str]]:
     for rules in policies:
         for rule in rules.labelled:
             yield rule.resource, rule.label + _UNNAMED * rule.is_prefix
+
+
+def _name_of(token: Token) -> str:
+    return f"token {token.accessor_id}" + (token.display_name and f" ({token.display_name})")
 
 
 def _texts(state: State, grants: Grants) -> Texts:

@@ -5,8 +5,7 @@ from dataclasses import replace
 import orjson
 import pytest
 
-from registry.backup.widening import find_widenings
-from registry.backup.wider_rights import RightsComparison
+from registry.backup.rehearsal import effect_of_restore
 from registry.catalog.schema import new_draft
 from registry.catalog.steps import run_steps
 from registry.catalog.tables.acl_auth_methods import AUTH_METHODS, AuthMethod
@@ -19,6 +18,7 @@ from registry.catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, I
 from registry.catalog.tables.roots import ROOTS, CaRoot
 from registry.catalog.tables.shared_roles import ROLE_EXPORTS, ROLE_IMPORTS, RoleExport, RoleImport
 from registry.config_entries.kinds import decode_entry
+from registry.effects.effect import Defaults
 from tests.support.control_plane.catalog import MemoryCatalog, root
 
 TABLES = {
@@ -46,8 +46,10 @@ def state_with(rows):
 def widenings(present, restored):
     before = state_with(present)
     after = state_with(restored)
-    rights = RightsComparison(before, after, default_allow=False)
-    return run_steps(find_widenings(before, after, rights, default_allow=False, now_ms=1000))
+    effect = run_steps(
+        effect_of_restore(before, after.replace(floor=10, time_ms=1000), Defaults(False, False))
+    )
+    return list(dict.fromkeys(map(str, effect.gains)))
 
 
 def entry(kind, name, **fields):
@@ -79,7 +81,7 @@ SHARED = [Role("r", "r"), RoleExport("east", "r")]
 # The narrower state, the wider one, and what the list says.
 WIDER = {
     "a deny becomes an allow": ([DENY], [ALLOW], "web → db"),
-    "an allow comes back": ([], [ALLOW], "this allows web → db"),
+    "an allow is added": ([], [ALLOW], "this allows web → db"),
     "a deny goes": ([ALLOW_ALL, DENY], [ALLOW_ALL], "web → db"),
     "the default intention": ([], [Intention("*", "*", allow=True)], "default deny"),
     "a JWT requirement goes": ([ALLOW, JWT], [ALLOW], "JWT"),
@@ -89,15 +91,15 @@ WIDER = {
     "a name becomes a prefix": ([policy(('key ""', "read"))], [READ], "policy p"),
     "an exception goes": ([policy((ALL_KEYS, "write"), ('key "a"', "read"))], [WRITE], "policy p"),
     "a deny rule goes": ([BAN], [policy(name="ban")], "policy ban"),
-    "a linked policy comes back": ([READER], [READER, READ], "token t gets more"),
-    "a link comes back": ([READ, Token("t")], [READ, READER], "token t gets more"),
+    "a linked policy is added": ([READER], [READER, READ], "token t gets more"),
+    "a link is added": ([READ, Token("t")], [READ, READER], "token t gets more"),
     "a role's link": ([READ, Role("r", "r")], [READ, ROLE], "role r grants more"),
     "the anonymous token": ([READ], [READ, replace(ANONYMOUS, grants=READER.grants)], "Anonymous"),
     "a shared role": ([*SHARED, Token("t")], [*SHARED, Token("t", grants=Grants(roles=("r",)))], "east"),
     "a ceiling": ([READ, RoleImport("east", "", 1)], [READ, RoleImport("east", "p", 1)], "ceiling"),
-    "an auth method": ([], [METHOD], "auth method corp comes back"),
+    "an auth method": ([], [METHOD], "auth method corp is added"),
     "longer logins": ([METHOD], [replace(METHOD, max_token_ttl_ms=0)], "auth method corp changes"),
-    "a binding rule": ([METHOD, READ], [METHOD, READ, RULE], "binding rule b of corp comes back"),
+    "a binding rule": ([METHOD, READ], [METHOD, READ, RULE], "binding rule b of corp is added"),
     "a bound policy": ([METHOD, RULE], [METHOD, RULE, READ], "grants more by policy p"),
     "a root": ([], [root(signing_key_id="aa")], "CA root r1"),
 }

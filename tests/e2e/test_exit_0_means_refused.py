@@ -1,0 +1,221 @@
+"""A seed draws writes that take access away, and give it back, with one machine cut off and one shut down.
+
+Exit 0 means that the probe is refused wherever it passed. A grant never waits, and nothing names the machine
+that is off. A probe goes straight to a sidecar or an agent, as a thief's would.
+"""
+
+import json
+import random
+import sys
+from collections.abc import Callable
+from typing import NamedTuple
+
+import pytest
+
+from tests.e2e.host_api import api
+from tests.support.machines.hosts import lan
+from tests.support.refusals import id_in
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.long
+
+PORTS = {"orders": 9001, "stock": 9002}
+RUNS_ON = {"orders": ("well", "cut", "off"), "stock": ("well", "off")}  # a token of that name is used there
+READS_AGENT = 'agent_prefix "" { policy = "read" }'
+HIDES_AGENTS = "".join(f' agent "{name}" {{ policy = "deny" }}' for name in RUNS_ON["orders"])
+ONLY_DOCS = [{"Action": "allow", "HTTP": {"PathPrefix": "/docs"}}]
+ALL_BUT_ADMIN = [
+    {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}},
+    {"Action": "allow", "HTTP": {"PathPrefix": "/"}},
+]
+
+
+def wait(condition, what):
+    return eventually(condition, what, 120, despite=(OSError, AssertionError))
+
+
+def status_of(host, arguments):
+    return int(host.run(f"curl -s -m 5 -o /dev/null -w '%{{http_code}}' {arguments}", check=False))
+
+
+class Way(NamedTuple):
+    """`give` is a pure grant that reverses `take`. `passes` probes one machine."""
+
+    take: str
+    give: str
+    passes: Callable[[object], bool]
+    places: tuple[str, ...]
+
+
+class Mesh:
+    def __init__(self, network):
+        self.server = network.host("east")
+        self.hosts = {name: network.host(name) for name in RUNS_ON["orders"]}
+        self.ports, self._at_off = {}, []
+
+    def start(self):
+        server = self.server
+        server.start(f"weft server --init --data-dir data --bind {server.address}")
+        token = wait(server.path("/root/data/keys/management.token").read_text, "the token").strip()
+        join = wait(server.path("/root/data/keys/agents.join").read_text, "the keys")
+        server.variables = {"WEFT_HTTP_TOKEN": token}
+        for host in self.hosts.values():
+            host.variables = server.variables
+            host.write("/root/join", join)
+            self._start(
+                host, "agent", f"agent --data-dir data --server {server.address} --join-token-file join"
+            )
+        wait(lambda: self.put(Kind="proxy-defaults", Name="global", Config={"protocol": "http"}), "a leader")
+        for name, host in self.hosts.items():
+            wait(lambda host=host: api(host, "GET", "agent/membership")["State"] == "joined", "it joins")
+            for service in (it for it in RUNS_ON if name in RUNS_ON[it]):
+                application = f"{sys.executable} -m http.server -b 127.0.0.1 {PORTS[service]}"
+                self._start(
+                    host, service, f"run --service {service} --port {PORTS[service]} -- {application}"
+                )
+
+    def _start(self, host, name, words):
+        child = host.start(f"echo $$ > {name}.pid && exec weft {words}")
+        if host.name == "off":
+            self._at_off.append((name, child))
+
+    def shut_down_and_cut(self):
+        off = self.hosts["off"]
+        for name, child in reversed(self._at_off):
+            off.run(f"kill $(cat {name}.pid)")
+            child.wait(60)
+        off.power_off()
+        self.hosts["cut"].cut()
+
+    def put(self, **entry):
+        return api(self.server, "PUT", "config", entry)
+
+    def file(self, name, **entry):
+        self.server.write(f"/root/{name}", json.dumps(entry))
+        return name
+
+    def calls(self, caller, service, path="/"):
+        leaf = api(self.server, "GET", f"agent/connect/ca/leaf/{caller}")
+        for name in RUNS_ON[service]:
+            self.hosts[name].write(f"/root/{caller}.pem", leaf["CertPEM"] + leaf["PrivateKeyPEM"])
+
+        def passes(host):
+            if (host.name, service) not in self.ports:
+                rows = api(self.server, "GET", f"catalog/connect/{service}")
+                self.ports |= {(row["Node"], service): row["ServicePort"] for row in rows}
+            port = self.ports.get((host.name, service), 1)
+            url = f"https://{host.address}:{port}{path}"
+            status = status_of(host, f"--http2 --insecure --path-as-is --cert {caller}.pem {url}")
+            return status in (200, 404)  # the application's answers
+
+        return passes
+
+    def reads(self, **links):
+        token = api(self.server, "PUT", "acl/token", {key: [{"Name": name}] for key, name in links.items()})
+        request = f"-H 'X-Consul-Token: {token['SecretID']}' 127.0.0.1:8500/v1/agent/self"
+        return token["AccessorID"], lambda host: status_of(host, request) == 200
+
+    def weft(self, words):
+        said = self.server.run(f"weft {words}; echo $? > code", check=False)
+        return int(self.server.path("/root/code").read_text()), said
+
+
+def intentions(service, **changed):
+    sources = {name: {"Action": "allow"} for name in ("web", "jobs", "mail", "shop")} | changed
+    sources["crawler"] = {"Permissions": ALL_BUT_ADMIN}
+    listed = [{"Name": name, **rule} for name, rule in sources.items()]
+    return {"Kind": "service-intentions", "Name": service, "Sources": listed}
+
+
+def ways_of_calls(mesh, service):
+    by_default = {"Kind": "default-intention", "Name": service, "Action": "audit"}
+    mesh.put(**by_default)
+    mesh.put(**intentions(service))
+    narrow = mesh.file(f"{service}-narrow.json", **intentions(service, mail={"Permissions": ONLY_DOCS}))
+    closed = mesh.file(f"{service}-closed.json", **by_default | {"Action": "deny"})
+    opened = mesh.file(f"{service}-opened.json", **by_default)
+    mesh.file(f"{service}-deny/entry.json", **intentions(service, shop={"Action": "deny"}))
+    mesh.file(f"{service}-allow/entry.json", **intentions(service))
+    for caller, take, give in (
+        ("web", f"intention create --deny web {service}", f"intention create --replace web {service}"),
+        ("jobs", f"intention update --deny jobs {service}", f"intention delete jobs {service}"),
+        ("mail", f"config write {narrow}", f"intention update --allow mail {service}"),
+        ("shop", f"apply {service}-deny --accept drift", f"apply {service}-allow --accept drift"),
+        ("stranger", f"config write {closed}", f"config write {opened}"),
+        ("stranger", f"config delete default-intention {service}", f"config write {opened}"),
+        ("stranger", f"intention create --deny '*' {service}", f"intention delete '*' {service}"),
+    ):
+        yield Way(take, give, mesh.calls(caller, service), RUNS_ON[service])
+
+
+def ways_of_rights(mesh, user):
+    def policy(name):
+        api(mesh.server, "PUT", "acl/policy", {"Name": f"{user}-{name}", "Rules": READS_AGENT})
+        return f"{user}-{name}"
+
+    def role(name):
+        api(mesh.server, "PUT", "acl/role", {"Name": f"{user}-{name}", "Policies": [{"Name": kept}]})
+        return f"{user}-{name}"
+
+    kept, edited, deleted = policy("kept"), policy("edited"), policy("deleted")
+    emptied, dropped = role("emptied"), role("dropped")
+    regains = f"acl token update ACCESSOR --append-policy {kept}"
+    for links, take, give in (
+        (
+            {"Policies": edited},
+            f"acl policy update {edited} --rules '{READS_AGENT}{HIDES_AGENTS}'",
+            f"acl policy update {edited} --rules '{READS_AGENT}'",
+        ),
+        ({"Policies": deleted}, f"acl policy delete {deleted}", regains),
+        (
+            {"Roles": emptied},
+            f"acl role update {emptied} --policy ''",
+            f"acl role update {emptied} --policy {kept}",
+        ),
+        ({"Roles": dropped}, f"acl role delete {dropped}", regains),
+        ({"Policies": kept}, "acl token update ACCESSOR --policy ''", regains),
+        ({"Policies": kept}, "acl token delete ACCESSOR", ""),
+    ):
+        accessor, passes = mesh.reads(**links)
+        yield Way(
+            take.replace("ACCESSOR", accessor), give.replace("ACCESSOR", accessor), passes, RUNS_ON[user]
+        )
+
+
+def way_of_paths(mesh):
+    """Its reversal is no pure grant, because an allow may need a normalised path."""
+    raw = {"HTTP": {"Incoming": {"RequestNormalization": {"InsecureDisablePathNormalization": True}}}}
+    mesh.put(Kind="mesh", **raw)
+    take = f"config write {mesh.file('mesh.json', Kind='mesh')}"
+    return Way(take, "", mesh.calls("crawler", "orders", "/docs/../admin"), RUNS_ON["orders"])
+
+
+def check(mesh, way):
+    well = mesh.hosts["well"]
+    wait(lambda: way.passes(well), f"the probe passes before: weft {way.take}")
+    for _ in "first", "repeat":
+        code, said = mesh.weft(way.take)
+        still = [name for name in way.places if name != "off" and way.passes(mesh.hosts[name])]
+        named = [name for name in mesh.hosts if f"/{name}/" in said or f"agent {name}:" in said]
+        expected = ["cut"] if "cut" in way.places else []
+        assert (still, named, code) == (expected, expected, 6 if expected else 0), f"weft {way.take}\n{said}"
+    if way.give:
+        code, said = mesh.weft(way.give)
+        if accept := id_in(said):
+            code, said = mesh.weft(f"{way.give} --accept {accept}")
+        assert code == 0, f"weft {way.give}\n{said}"
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_exit_0_means_that_the_probe_is_refused_everywhere(tmp_path, seed):
+    with lan(tmp_path / "hosts") as network:
+        mesh = Mesh(network)
+        mesh.start()
+        ways = [way for name in RUNS_ON for way in (*ways_of_calls(mesh, name), *ways_of_rights(mesh, name))]
+        ways.append(way_of_paths(mesh))
+        for way in ways:
+            for host in (mesh.hosts[name] for name in way.places):
+                wait(lambda way=way, host=host: way.passes(host), f"{host.name} passes before: {way.take}")
+        mesh.shut_down_and_cut()
+        for way in random.Random(seed).sample(ways, len(ways)):
+            check(mesh, way)
