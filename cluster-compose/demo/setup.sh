@@ -8,8 +8,7 @@ export WEFT_CACERT="$keys/ca.pem" WEFT_HTTP_TOKEN_FILE="$keys/management.token"
 [ ! -e "$out/ca.pem" ] || exit 0
 
 token() { # NAME RULES
-  # An interrupted run may have made the policy. If it is missing, the next command fails.
-  weft acl policy create "$1" --rules "$2" || true
+  weft acl policy create "$1" --rules "$2"
   weft acl token create --policy "$1" --format json | sed -n 's/.*"SecretID": *"\([^"]*\)".*/\1/p' >"$out/$1.token"
   test -s "$out/$1.token"
 }
@@ -23,5 +22,5 @@ agent_prefix "" { policy = "read" }
 service_prefix "" { policy = "read" }
 node_prefix "" { policy = "read" }'
 for entry in defaults mesh; do weft config write "$(dirname "$0")/../config/$entry.hcl"; done
-weft intention create --replace web orders
+weft intention create web orders
 cp "$keys/ca.pem" "$out/ca.pem"

@@ -24,14 +24,15 @@ services:
       retries: 60
     restart: unless-stopped
 
+  # If somebody has denied a pair since, `create` names the deny and leaves it. The services start all the same.
   intentions:
     image: debian:13-slim
     command:
       - sh
       - -ec
       - |
-        weft intention create --replace nginx api
-        weft intention create --replace api redis
+        weft intention create nginx api || weft intention list
+        weft intention create api redis || weft intention list
     environment: {<<: [*operator, *registry]}
     volumes: ["./weft:/opt/weft:ro", "mesh:/mesh", "registry:/data:ro"]
     networks: [mesh]

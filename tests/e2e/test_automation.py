@@ -18,6 +18,7 @@ from weft.protocol import releases
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("ansible-playbook")]
 RELEASES = {"s1": 13, "s2": 12, "s3": 13, "vm1": 12, "vm2": 13}
+PLAY = "ansible-playbook -v -i inventory.yml site.yml"
 HOME = "cut -d '' -f 1 /proc/$(systemctl show --value -p MainPID 'weft-service@*')/cmdline"
 
 
@@ -28,9 +29,7 @@ def playbook(tmp_path):
 
 def play(site, playbook, flags=""):
     """Returns the number of changes on each host that had some."""
-    said = site.control(
-        f"cd {playbook} && ansible-playbook -v -i inventory.yml site.yml -e weft_package={package()} {flags}"
-    )
+    said = site.control(f"cd {playbook} && {PLAY} -e weft_package={package()} {flags}")
     assert not re.search(r"weft(-server)?-join\.|SecretID", said)
     recap = re.findall(r"^(\w+) +: ok=\d+ +changed=(\d+)", said, re.M)
     assert recap
@@ -79,6 +78,10 @@ def test_ansible_role_idempotently_builds_updates_and_repairs_cluster(playbook):
             site.rebuild("s1")
             assert play(site, playbook, "--limit s1").keys() == {"s1"}
             eventually(lambda: has_three_voters(site), "s1 votes again", 120, despite=AssertionError)
+        operator(site, "intention create --deny web stock")  # an incident, and nobody may call it any more
+        said = site.control(f"cd {playbook} && {PLAY} -e weft_package={package()} --limit s3")
+        assert "the deny of web => stock" in said and "changed=0" in said
+        assert "web deny stock" in " ".join(operator(site, "intention read web stock").split())
         edit(playbook, "\n        stock: --port 9003", "\n      weft_disabled_services: [stock]")
         assert [play(site, playbook, "--limit vm1") for _ in range(2)] == [{"vm1": 2}, {}]
         lists = json.loads(operator(site, "machine list --format json"))

@@ -93,6 +93,17 @@ def test_app_recovers_after_compose_lifecycle_commands(shop, commands, instances
     shop.serves(instances)
 
 
+def test_next_start_leaves_and_names_a_deny_and_starts_everything(shop):
+    shop.compose("exec registry weft intention create --deny nginx api")
+    shop.compose("down")
+    shop.compose("up -d")
+    assert "the deny of nginx => api" in shop.compose("logs intentions")
+    assert all(shop.pid(service) for service in ("nginx", "api", "redis-sidecar"))
+    shop.compose("exec registry weft intention check nginx api", 2)
+    shop.compose("exec registry weft intention create --replace nginx api")
+    shop.serves()
+
+
 def test_doctor_and_explain_report_instance_in_unreachable_network(shop):
     backend = "{{.NetworkSettings.Networks.shop_backend.IPAddress}}"
     address = shop.engine.ask("inspect", "-f", backend, "shop-api-1")

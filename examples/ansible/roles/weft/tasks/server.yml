@@ -40,10 +40,15 @@
 
 - name: Write the intentions
   ansible.builtin.command: >-
-    weft intention create --replace --{{ item.action | default('allow') }} {{ weft_as_operator }}
+    weft intention create --{{ item.action | default('allow') }} {{ weft_as_operator }}
     {{ item.source | quote }} {{ item.destination | quote }}
   loop: "{{ weft_intentions }}"
   when: inventory_hostname == ansible_play_hosts_all[-1]
   register: weft_result
   until: weft_result is success
-  changed_when: "'unchanged' not in weft_result.stdout_lines"
+  failed_when: weft_result.rc != 0 and '--accept' not in weft_result.stderr
+  changed_when: weft_result.rc == 0 and 'unchanged' not in weft_result.stdout_lines
+
+- name: Name the denies that stay in place of an allow
+  ansible.builtin.debug: {msg: "{{ item }}"}
+  loop: "{{ weft_result.results | selectattr('rc', 'defined') | selectattr('rc') | map(attribute='stderr') }}"
