@@ -10,7 +10,7 @@ SILENT = {"Kind": "proxy", "Name": "dc1/vm/y", "Reason": "its node is cut off", 
 
 def test_an_unconfirmed_deny_stays_on_every_page_until_it_is_confirmed(tab):
     places = [SILENT]
-    tab.route("**/v1/mesh/enforcement?service=y", lambda route: route.fulfill(json={"Unconfirmed": places}))
+    tab.route("**/v1/mesh/enforcement?service=y&*", lambda route: route.fulfill(json={"Unconfirmed": places}))
     with running_dev() as dev:
         visit(tab, f"http://{dev.http}/ui/intentions")
         tab.get_by_role("button", name="New intention").click()

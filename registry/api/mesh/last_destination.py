@@ -57,7 +57,7 @@ async def check(call: Call) -> Reply:
         row for service_id in _IDS.of(call.query) if (row := before[SERVICES].get((call.node, service_id)))
     ]
     for row in rows:
-        call.caller.require("service", row.name, Access.READ)
+        call.caller.require_hiding_name("service", row.name, Access.READ)
     recent = await call.parts.server.aggregator.recent_traffic(CALLED_WITHIN_S, period_s(before))
     flows = recent.traffic.flows if recent.traffic else ()
     states = States(before, _state_after(call, before, rows))

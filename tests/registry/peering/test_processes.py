@@ -58,7 +58,8 @@ def test_peering_survives_leader_failover(tmp_path, capsys, cluster_dials):
         assert "orders" in weft(east.http, "status", "west").out
         weft(dialler, "delete", host)
         eventually(lambda: "TERMINATED" in weft(inviter, "status").out, "the peer learns of it")
-        assert "there is no peering" in weft(dialler, "delete", host, code=1).err
+        assert "unchanged" in weft(dialler, "delete", host).out
+        assert "there is no peering" in weft(dialler, "delete", "north", code=1).err
 
 
 def test_peering_is_refused_when_disabled_in_consul_config_file(tmp_path, capsys):
