@@ -94,14 +94,15 @@ def with_python(base: Path) -> Path:
 
 
 def _debians_python() -> Path:
-    """This machine's, with pip and hatchling. It builds wheels for a tree of Debian 12."""
+    """This machine's, with pip. It builds wheels for a tree of Debian 12."""
+    backends = "hatchling", "wheel"
 
     def build(folder: Path) -> None:
         subprocess.run(["/usr/bin/python3", "-m", "venv", folder], check=True)
-        install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "hatchling"]
+        install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", *backends]
         subprocess.run([folder / "bin/python", *install], check=True)
 
-    return cached("builder", (), build) / "bin/python"
+    return cached("builder", backends, build) / "bin/python"
 
 
 def add_venv(tree: Path, inside: str, requirements: Sequence[str]) -> None:
