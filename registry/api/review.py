@@ -118,7 +118,9 @@ def render_effect(call: Call, effect: Effect, losses: Iterable[Loss] = ()) -> an
 
 
 def _at_most(lines: list[str]) -> list[str]:
-    return [*lines[:LINES_MAX], f"and {len(lines) - LINES_MAX:,} more"] if lines[LINES_MAX + 1 :] else lines
+    if len(lines) <= LINES_MAX:
+        return lines
+    return [*lines[:LINES_MAX], f"and {len(lines) - LINES_MAX:,} more"]
 
 
 def visible(call: Call, findings: Iterable[Finding]) -> list[Finding]:

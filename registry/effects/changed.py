@@ -13,7 +13,9 @@ from ..measurements.flows import Steps
 def changed_rows[R](states: States, table: Table[R]) -> Iterator[tuple[R | None, R | None]]:
     """Yields the old and the new version of each row that is not one object in both states."""
     old, new = states.before[table], states.after[table]
-    for key in old.changed_keys(new) if old is not new else ():
+    if old is new:
+        return
+    for key in old.changed_keys(new):
         yield old.get(key), new.get(key)
 
 

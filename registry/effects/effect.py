@@ -143,7 +143,9 @@ def _other_gains(states: States, rights: RightsComparison | None) -> Iterator[Fi
     for root in states.after[ROOTS].values():
         if root.signing_key_id not in trusted and root.not_after_ms > states.after.time_ms:
             yield Finding(Level.WARNING, "this trusts the retired CA root", root.id)
-    for sentence in rights.widenings() if rights else ():
+    if rights is None:
+        return
+    for sentence in rights.widenings():
         yield _of_acl(sentence, "", Level.OPENED) if sentence else None
 
 

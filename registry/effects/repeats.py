@@ -117,7 +117,9 @@ def has_written_last(state: State, key: EntryKey, accessor_id: str, version: byt
 
 def reverts_another(state: State, key: EntryKey, accessor_id: str, version: bytes) -> bool:
     """Whether this version brings back what another token has changed since this token's last write."""
-    for edit in _edits(state, key) if version else ():
+    if not version:
+        return False
+    for edit in _edits(state, key):
         change = state[CHANGES].get((edit.number,))
         if change and change.accessor_id == accessor_id:
             break

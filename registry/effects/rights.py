@@ -84,8 +84,10 @@ class RightsComparison:
 
     def peers_with_wider_copies(self, narrowed: Iterable[str]) -> Iterator[str | None]:
         """Yields the peers that may go on granting what a shared role, or one of these tokens, has lost."""
+        if not len(self._before[PEERINGS]):
+            return
         peers = set[str]()
-        for accessor in narrowed if len(self._before[PEERINGS]) else ():
+        for accessor in narrowed:
             if token := self._before[TOKENS].get((accessor,)):
                 peers |= peers_with_token(self._before, token)
             yield None
@@ -142,8 +144,10 @@ class RightsComparison:
 
     def _policies_and_roles(self) -> Iterator[str | None]:
         """One that comes back or goes counts only through the tokens and logins that use it."""
+        if not self._has_changed_links:
+            return
         for kind, table in _TABLES.items():
-            for key, row in self._after[table].items() if self._has_changed_links else ():
+            for key, row in self._after[table].items():
                 link = _link(kind, key[0])
                 is_wider = key in self._before[table] and self._is_wider_link(link, link)
                 yield f"{kind} {row.name} grants more" if is_wider else None
@@ -151,7 +155,7 @@ class RightsComparison:
     def _tokens(self) -> Iterator[str | None]:
         for grants, tokens in (yield from self._relinked_tokens()).items():
             if self._allows_more(self._was(grants), self._now(grants)):
-                others = f", like {len(tokens) - 1:,} more with the same links" if tokens[1:] else ""
+                others = f", like {len(tokens) - 1:,} more with the same links" if len(tokens) > 1 else ""
                 yield f"{_name_of(tokens[0])} gets more rights{others}"
             yield None
         for present, token in self._changed_tokens():

@@ -185,7 +185,9 @@ def _named_loss(call: Call) -> Loss:
         peers=frozenset(_SHARED.of(query)),
         at_index=_AS_OF.of(query) or 0,
     )
-    for sort, names in loss.sorts.items() if loss.at_index else ():
+    if not loss.at_index:
+        return loss
+    for sort, names in loss.sorts.items():
         rules.refuse_unless(len(names) <= NAMES_MAX, f"as-of: takes at most {NAMES_MAX} {sort}")
         for name in names:
             rules.check_length(sort, name, NAME_CHARS_MAX)
