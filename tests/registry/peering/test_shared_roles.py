@@ -29,7 +29,7 @@ from tests.support.control_plane.peering import accept, ends, hand_driven, invit
 from tests.support.waiting import until
 from weft.pb.peering.v1 import peering_pb2 as pb
 from weft.pb.peering.v1.roles_pb2 import SharedRole, SharedToken
-from weft_cli.client import shared_roles
+from weft_cli.client import enforcement, shared_roles
 
 
 async def test_imported_token_gets_only_exported_roles_capped_by_ceiling_policy(pair):
@@ -183,6 +183,7 @@ async def test_revocation_reports_failure_while_peer_may_still_have_token(
     ada, other = await login_at(pair, TokenLocality="global"), await pair.token("plain", Local=True)
     pair.cable.is_silent = True
     monkeypatch.setattr(shared_roles, "CONFIRM_S", 0.05)
+    monkeypatch.setattr(enforcement, "REQUIRED_WAIT_S", 0)
     assert "confirmed" in await weft(pair.home, first.format(ada["AccessorID"]), 6)
     assert "not confirmed by peer west" in await weft(pair.home, then.format(ada["AccessorID"]), 6)
     assert await writes(pair.peer, ada)
@@ -198,6 +199,7 @@ async def test_update_that_must_be_enforced_fails_while_peer_is_silent(pair, wef
     ada = await pair.token("ops")
     pair.cable.is_silent = True
     monkeypatch.setattr(shared_roles, "CONFIRM_S", 0.05)
+    monkeypatch.setattr(enforcement, "REQUIRED_WAIT_S", 0)
     command = f"acl {words.format(ada['AccessorID'])}"
     assert "not confirmed by peer west" in await weft(pair.home, command, 6)
 
@@ -284,6 +286,7 @@ async def test_cli_shares_login_tokens_and_reports_no_false_revocation(pair, wef
     ada = await login()
     pair.cable.is_silent = True
     monkeypatch.setattr(shared_roles, "CONFIRM_S", 0.1)
+    monkeypatch.setattr(enforcement, "REQUIRED_WAIT_S", 0)
     assert "not confirmed by peer west" in await weft(pair.home, f"acl token delete {ada['AccessorID']}", 6)
     await weft(pair.peer, "acl token block --subject ada")
     assert not await writes(pair.peer, ada)
