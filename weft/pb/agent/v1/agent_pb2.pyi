@@ -485,6 +485,9 @@ class KeepAlive(_message.Message):
 
     TROUBLES_FIELD_NUMBER: _builtins.int
     CACHED_TOKENS_FIELD_NUMBER: _builtins.int
+    SERVER_ROOTS_DIGEST_FIELD_NUMBER: _builtins.int
+    server_roots_digest: _builtins.bytes
+    """of the servers' roots on the agent's disk"""
     @_builtins.property
     def troubles(self) -> _containers.RepeatedCompositeFieldContainer[_trouble_pb2.Trouble]: ...
     @_builtins.property
@@ -496,10 +499,11 @@ class KeepAlive(_message.Message):
         *,
         troubles: _abc.Iterable[_trouble_pb2.Trouble] | None = ...,
         cached_tokens: Global___CachedTokens | None = ...,
+        server_roots_digest: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cached_tokens", b"cached_tokens"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cached_tokens", b"cached_tokens", "troubles", b"troubles"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cached_tokens", b"cached_tokens", "server_roots_digest", b"server_roots_digest", "troubles", b"troubles"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -568,6 +572,7 @@ class LeaseReply(_message.Message):
     IS_EPHEMERAL_FIELD_NUMBER: _builtins.int
     OUTDATED_TOKENS_FIELD_NUMBER: _builtins.int
     LACKS_TOKEN_FIELD_NUMBER: _builtins.int
+    SERVER_ROOTS_PEM_FIELD_NUMBER: _builtins.int
     LINEAGE_FIELD_NUMBER: _builtins.int
     keepalive_ms: _builtins.int
     signing_key_id: _builtins.bytes
@@ -589,6 +594,8 @@ class LeaseReply(_message.Message):
     """the servers treat the node as ephemeral"""
     lacks_token: _builtins.bool
     """That token was deleted. The stream ends, because a lease would vouch for checks that nobody updates."""
+    server_roots_pem: _builtins.str
+    """set while the last heartbeat has named other roots"""
     @_builtins.property
     def agent_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """host:port of the servers' ports for agents. Set in the first reply, and after each change."""
@@ -623,11 +630,12 @@ class LeaseReply(_message.Message):
         is_ephemeral: _builtins.bool = ...,
         outdated_tokens: _abc.Iterable[_builtins.str] | None = ...,
         lacks_token: _builtins.bool = ...,
+        server_roots_pem: _builtins.str = ...,
         lineage: Global___Lineage | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lineage", b"lineage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent_addresses", b"agent_addresses", "grpc_addresses", b"grpc_addresses", "held_by", b"held_by", "https_addresses", b"https_addresses", "is_ephemeral", b"is_ephemeral", "is_failed", b"is_failed", "is_leaderless", b"is_leaderless", "is_seated", b"is_seated", "keepalive_ms", b"keepalive_ms", "lacks_token", b"lacks_token", "lineage", b"lineage", "now_unix_ms", b"now_unix_ms", "outdated_tokens", b"outdated_tokens", "restored_index", b"restored_index", "signing_key_id", b"signing_key_id", "waits", b"waits"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent_addresses", b"agent_addresses", "grpc_addresses", b"grpc_addresses", "held_by", b"held_by", "https_addresses", b"https_addresses", "is_ephemeral", b"is_ephemeral", "is_failed", b"is_failed", "is_leaderless", b"is_leaderless", "is_seated", b"is_seated", "keepalive_ms", b"keepalive_ms", "lacks_token", b"lacks_token", "lineage", b"lineage", "now_unix_ms", b"now_unix_ms", "outdated_tokens", b"outdated_tokens", "restored_index", b"restored_index", "server_roots_pem", b"server_roots_pem", "signing_key_id", b"signing_key_id", "waits", b"waits"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -26,7 +26,7 @@ from weft.pb.catalog.v1 import acl_pb2 as weft_dot_catalog_dot_v1_dot_acl__pb2
 from weft.pb.catalog.v1 import enrolment_pb2 as weft_dot_catalog_dot_v1_dot_enrolment__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dweft/catalog/v1/secrets.proto\x12\x0fweft.catalog.v1\x1a\x19weft/catalog/v1/acl.proto\x1a\x1fweft/catalog/v1/enrolment.proto\"\xff\x01\n\rChangeSecrets\x12*\n\x03set\x18\x01 \x01(\x0b\x32\x1b.weft.catalog.v1.SetSecretsH\x00\x12=\n\x0c\x63reate_token\x18\x02 \x01(\x0b\x32%.weft.catalog.v1.CreateKeyedJoinTokenH\x00\x12:\n\x0credeem_token\x18\x03 \x01(\x0b\x32\".weft.catalog.v1.RedeemServerTokenH\x00\x12=\n\x11keep_agents_token\x18\x04 \x01(\x0b\x32 .weft.catalog.v1.KeepAgentsTokenH\x00\x42\x08\n\x06\x63hange\"o\n\nSetSecrets\x12\x16\n\x0e\x65xpected_index\x18\x01 \x01(\x04\x12\x0e\n\x06sealed\x18\x02 \x01(\x0c\x12\x13\n\x0b\x61\x64mits_from\x18\x03 \x01(\x04\x12\x13\n\x0b\x61\x63\x63\x65ssor_id\x18\x04 \x01(\t\x12\x0f\n\x07revoked\x18\x05 \x03(\t\"S\n\x14\x43reateKeyedJoinToken\x12)\n\x05token\x18\x01 \x01(\x0b\x32\x1a.weft.catalog.v1.JoinToken\x12\x10\n\x08\x63oded_by\x18\x02 \x01(\t\"X\n\x11RedeemServerToken\x12\n\n\x02id\x18\x01 \x01(\t\x12\x13\n\x0bsecret_code\x18\x02 \x01(\x0c\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x14\n\x0c\x61sker_digest\x18\x04 \x01(\x0c\"\xd2\x01\n\x0fKeepAgentsToken\x12\x10\n\x08\x65xpected\x18\x01 \x01(\x0c\x12\x0e\n\x06sealed\x18\x02 \x01(\x0c\x12\x35\n\x06\x63reate\x18\x03 \x01(\x0b\x32%.weft.catalog.v1.CreateKeyedJoinToken\x12\x33\n\x0fservices_policy\x18\x04 \x01(\x0b\x32\x1a.weft.catalog.v1.AclPolicy\x12\x31\n\x0eservices_token\x18\x05 \x01(\x0b\x32\x19.weft.catalog.v1.AclTokenb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dweft/catalog/v1/secrets.proto\x12\x0fweft.catalog.v1\x1a\x19weft/catalog/v1/acl.proto\x1a\x1fweft/catalog/v1/enrolment.proto\"\xbc\x02\n\rChangeSecrets\x12*\n\x03set\x18\x01 \x01(\x0b\x32\x1b.weft.catalog.v1.SetSecretsH\x00\x12=\n\x0c\x63reate_token\x18\x02 \x01(\x0b\x32%.weft.catalog.v1.CreateKeyedJoinTokenH\x00\x12:\n\x0credeem_token\x18\x03 \x01(\x0b\x32\".weft.catalog.v1.RedeemServerTokenH\x00\x12=\n\x11keep_agents_token\x18\x04 \x01(\x0b\x32 .weft.catalog.v1.KeepAgentsTokenH\x00\x12;\n\x10set_server_roots\x18\x05 \x01(\x0b\x32\x1f.weft.catalog.v1.SetServerRootsH\x00\x42\x08\n\x06\x63hange\"F\n\x0eSetServerRoots\x12\x0b\n\x03pem\x18\x01 \x01(\t\x12\x13\n\x0bis_switched\x18\x02 \x01(\x08\x12\x12\n\ngeneration\x18\x03 \x01(\x04\"o\n\nSetSecrets\x12\x16\n\x0e\x65xpected_index\x18\x01 \x01(\x04\x12\x0e\n\x06sealed\x18\x02 \x01(\x0c\x12\x13\n\x0b\x61\x64mits_from\x18\x03 \x01(\x04\x12\x13\n\x0b\x61\x63\x63\x65ssor_id\x18\x04 \x01(\t\x12\x0f\n\x07revoked\x18\x05 \x03(\t\"S\n\x14\x43reateKeyedJoinToken\x12)\n\x05token\x18\x01 \x01(\x0b\x32\x1a.weft.catalog.v1.JoinToken\x12\x10\n\x08\x63oded_by\x18\x02 \x01(\t\"X\n\x11RedeemServerToken\x12\n\n\x02id\x18\x01 \x01(\t\x12\x13\n\x0bsecret_code\x18\x02 \x01(\x0c\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x14\n\x0c\x61sker_digest\x18\x04 \x01(\x0c\"\xd2\x01\n\x0fKeepAgentsToken\x12\x10\n\x08\x65xpected\x18\x01 \x01(\x0c\x12\x0e\n\x06sealed\x18\x02 \x01(\x0c\x12\x35\n\x06\x63reate\x18\x03 \x01(\x0b\x32%.weft.catalog.v1.CreateKeyedJoinToken\x12\x33\n\x0fservices_policy\x18\x04 \x01(\x0b\x32\x1a.weft.catalog.v1.AclPolicy\x12\x31\n\x0eservices_token\x18\x05 \x01(\x0b\x32\x19.weft.catalog.v1.AclTokenb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,13 +34,15 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'weft.pb.catalog.v1.secrets_
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_CHANGESECRETS']._serialized_start=111
-  _globals['_CHANGESECRETS']._serialized_end=366
-  _globals['_SETSECRETS']._serialized_start=368
-  _globals['_SETSECRETS']._serialized_end=479
-  _globals['_CREATEKEYEDJOINTOKEN']._serialized_start=481
-  _globals['_CREATEKEYEDJOINTOKEN']._serialized_end=564
-  _globals['_REDEEMSERVERTOKEN']._serialized_start=566
-  _globals['_REDEEMSERVERTOKEN']._serialized_end=654
-  _globals['_KEEPAGENTSTOKEN']._serialized_start=657
-  _globals['_KEEPAGENTSTOKEN']._serialized_end=867
+  _globals['_CHANGESECRETS']._serialized_end=427
+  _globals['_SETSERVERROOTS']._serialized_start=429
+  _globals['_SETSERVERROOTS']._serialized_end=499
+  _globals['_SETSECRETS']._serialized_start=501
+  _globals['_SETSECRETS']._serialized_end=612
+  _globals['_CREATEKEYEDJOINTOKEN']._serialized_start=614
+  _globals['_CREATEKEYEDJOINTOKEN']._serialized_end=697
+  _globals['_REDEEMSERVERTOKEN']._serialized_start=699
+  _globals['_REDEEMSERVERTOKEN']._serialized_end=787
+  _globals['_KEEPAGENTSTOKEN']._serialized_start=790
+  _globals['_KEEPAGENTSTOKEN']._serialized_end=1000
 # @@protoc_insertion_point(module_scope)

@@ -28,6 +28,7 @@ class ChangeSecrets(_message.Message):
     CREATE_TOKEN_FIELD_NUMBER: _builtins.int
     REDEEM_TOKEN_FIELD_NUMBER: _builtins.int
     KEEP_AGENTS_TOKEN_FIELD_NUMBER: _builtins.int
+    SET_SERVER_ROOTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def set(self) -> Global___SetSecrets: ...
     @_builtins.property
@@ -36,6 +37,8 @@ class ChangeSecrets(_message.Message):
     def redeem_token(self) -> Global___RedeemServerToken: ...
     @_builtins.property
     def keep_agents_token(self) -> Global___KeepAgentsToken: ...
+    @_builtins.property
+    def set_server_roots(self) -> Global___SetServerRoots: ...
     def __init__(
         self,
         *,
@@ -43,16 +46,46 @@ class ChangeSecrets(_message.Message):
         create_token: Global___CreateKeyedJoinToken | None = ...,
         redeem_token: Global___RedeemServerToken | None = ...,
         keep_agents_token: Global___KeepAgentsToken | None = ...,
+        set_server_roots: Global___SetServerRoots | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "create_token", b"create_token", "keep_agents_token", b"keep_agents_token", "redeem_token", b"redeem_token", "set", b"set"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "create_token", b"create_token", "keep_agents_token", b"keep_agents_token", "redeem_token", b"redeem_token", "set", b"set", "set_server_roots", b"set_server_roots"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "create_token", b"create_token", "keep_agents_token", b"keep_agents_token", "redeem_token", b"redeem_token", "set", b"set"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "create_token", b"create_token", "keep_agents_token", b"keep_agents_token", "redeem_token", b"redeem_token", "set", b"set", "set_server_roots", b"set_server_roots"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["set", "create_token", "redeem_token", "keep_agents_token"]  # noqa: Y015
+    _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["set", "create_token", "redeem_token", "keep_agents_token", "set_server_roots"]  # noqa: Y015
     _WhichOneofArgType_change: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_change) -> _WhichOneofReturnType_change | None: ...
 
 Global___ChangeSecrets: _TypeAlias = ChangeSecrets  # noqa: Y015
+
+@_typing.final
+class SetServerRoots(_message.Message):
+    """A step in a rotation of the servers' root. Fails with Conflict unless `generation` is above the stored one."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PEM_FIELD_NUMBER: _builtins.int
+    IS_SWITCHED_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    pem: _builtins.str
+    """the roots to trust, oldest first"""
+    is_switched: _builtins.bool
+    """the newest signs, and not the oldest"""
+    generation: _builtins.int
+    def __init__(
+        self,
+        *,
+        pem: _builtins.str = ...,
+        is_switched: _builtins.bool = ...,
+        generation: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "is_switched", b"is_switched", "pem", b"pem"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetServerRoots: _TypeAlias = SetServerRoots  # noqa: Y015
 
 @_typing.final
 class SetSecrets(_message.Message):

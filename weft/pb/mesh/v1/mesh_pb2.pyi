@@ -161,10 +161,13 @@ class Heartbeat(_message.Message):
     TROUBLES_FIELD_NUMBER: _builtins.int
     HAS_UNSAVED_RULES_FIELD_NUMBER: _builtins.int
     OTHER_PROCESSES_FIELD_NUMBER: _builtins.int
+    SERVER_ROOTS_DIGEST_FIELD_NUMBER: _builtins.int
     has_unsaved_rules: _builtins.bool
     """as in Ack; when it turns false, the proxy sends a Heartbeat unasked"""
     other_processes: _builtins.int
     """as in Hello; the proxy sends a change unasked"""
+    server_roots_digest: _builtins.bytes
+    """the same"""
     @_builtins.property
     def troubles(self) -> _containers.RepeatedCompositeFieldContainer[_trouble_pb2.Trouble]: ...
     def __init__(
@@ -173,10 +176,11 @@ class Heartbeat(_message.Message):
         troubles: _abc.Iterable[_trouble_pb2.Trouble] | None = ...,
         has_unsaved_rules: _builtins.bool = ...,
         other_processes: _builtins.int = ...,
+        server_roots_digest: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_unsaved_rules", b"has_unsaved_rules", "other_processes", b"other_processes", "troubles", b"troubles"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_unsaved_rules", b"has_unsaved_rules", "other_processes", b"other_processes", "server_roots_digest", b"server_roots_digest", "troubles", b"troubles"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -306,12 +310,15 @@ class Hello(_message.Message):
     CALLED_FIELD_NUMBER: _builtins.int
     PROCESS_ID_FIELD_NUMBER: _builtins.int
     OTHER_PROCESSES_FIELD_NUMBER: _builtins.int
+    SERVER_ROOTS_DIGEST_FIELD_NUMBER: _builtins.int
     sidecar_version: _builtins.str
     """A server refuses a proxy that is older than the previous release, with FAILED_PRECONDITION."""
     process_id: _builtins.bytes
     """random; the same on all streams that one process opens for the instance"""
     other_processes: _builtins.int
     """So many further processes of the instance are known to run, as after a hot restart. Each must confirm."""
+    server_roots_digest: _builtins.bytes
+    """of the servers' roots that the proxy would trust after a restart"""
     @_builtins.property
     def versions(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Resource name -> version the sidecar already holds (a cached snapshot).
@@ -338,10 +345,11 @@ class Hello(_message.Message):
         called: Global___Called | None = ...,
         process_id: _builtins.bytes = ...,
         other_processes: _builtins.int = ...,
+        server_roots_digest: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["called", b"called", "data_plane", b"data_plane"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["called", b"called", "data_plane", b"data_plane", "features", b"features", "other_processes", b"other_processes", "process_id", b"process_id", "sidecar_version", b"sidecar_version", "versions", b"versions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["called", b"called", "data_plane", b"data_plane", "features", b"features", "other_processes", b"other_processes", "process_id", b"process_id", "server_roots_digest", b"server_roots_digest", "sidecar_version", b"sidecar_version", "versions", b"versions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -395,6 +403,7 @@ class Delta(_message.Message):
     CALLED_FIELD_NUMBER: _builtins.int
     HEARTBEAT_MS_FIELD_NUMBER: _builtins.int
     SERVERS_FIELD_NUMBER: _builtins.int
+    SERVER_ROOTS_PEM_FIELD_NUMBER: _builtins.int
     nonce: _builtins.int
     index: _builtins.int
     """Catalog index that this delta brings the proxy to."""
@@ -405,6 +414,8 @@ class Delta(_message.Message):
     other field. The next one comes this long after the answer. With the feature "one-heartbeat", it may come
     on another stream of the connection, so the proxy reports a change of its troubles unasked.
     """
+    server_roots_pem: _builtins.str
+    """Such a message may have this field instead: the servers' roots, if the proxy has named others."""
     @_builtins.property
     def upserts(self) -> _containers.RepeatedCompositeFieldContainer[Global___Resource]: ...
     @_builtins.property
@@ -428,10 +439,11 @@ class Delta(_message.Message):
         called: _builtins.int | None = ...,
         heartbeat_ms: _builtins.int = ...,
         servers: _abc.Iterable[_builtins.str] | None = ...,
+        server_roots_pem: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_called", b"_called", "called", b"called"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_called", b"_called", "called", b"called", "heartbeat_ms", b"heartbeat_ms", "index", b"index", "nonce", b"nonce", "patches", b"patches", "removed", b"removed", "servers", b"servers", "upserts", b"upserts"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_called", b"_called", "called", b"called", "heartbeat_ms", b"heartbeat_ms", "index", b"index", "nonce", b"nonce", "patches", b"patches", "removed", b"removed", "server_roots_pem", b"server_roots_pem", "servers", b"servers", "upserts", b"upserts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__called: _TypeAlias = _typing.Literal["called"]  # noqa: Y015
     _WhichOneofArgType__called: _TypeAlias = _typing.Literal["_called", b"_called"]  # noqa: Y015

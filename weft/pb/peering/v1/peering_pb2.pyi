@@ -437,6 +437,7 @@ class Heartbeat(_message.Message):
     TIME_MS_FIELD_NUMBER: _builtins.int
     HELD_ROOTS_FIELD_NUMBER: _builtins.int
     SERVERS_FIELD_NUMBER: _builtins.int
+    SERVER_ROOTS_DIGEST_FIELD_NUMBER: _builtins.int
     ping_us: _builtins.int
     """the sender's monotonic clock; never 0"""
     echo_us: _builtins.int
@@ -449,6 +450,8 @@ class Heartbeat(_message.Message):
     """changes without an Ack"""
     time_ms: _builtins.int
     """only compared, never stored"""
+    server_roots_digest: _builtins.bytes
+    """from the dialler: of the roots in `servers`, as it has stored them"""
     @_builtins.property
     def held_roots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """digests of the receiver's roots"""
@@ -468,10 +471,11 @@ class Heartbeat(_message.Message):
         time_ms: _builtins.int = ...,
         held_roots: _abc.Iterable[_builtins.bytes] | None = ...,
         servers: _peering_pb2.PeerServers | None = ...,
+        server_roots_digest: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_lag_us", b"_lag_us", "lag_us", b"lag_us", "servers", b"servers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_us", b"_lag_us", "echo_us", b"echo_us", "held_roots", b"held_roots", "held_us", b"held_us", "lag_us", b"lag_us", "ping_us", b"ping_us", "servers", b"servers", "time_ms", b"time_ms", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_us", b"_lag_us", "echo_us", b"echo_us", "held_roots", b"held_roots", "held_us", b"held_us", "lag_us", b"lag_us", "ping_us", b"ping_us", "server_roots_digest", b"server_roots_digest", "servers", b"servers", "time_ms", b"time_ms", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__lag_us: _TypeAlias = _typing.Literal["lag_us"]  # noqa: Y015
     _WhichOneofArgType__lag_us: _TypeAlias = _typing.Literal["_lag_us", b"_lag_us"]  # noqa: Y015

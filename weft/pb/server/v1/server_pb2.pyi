@@ -23,6 +23,107 @@ else:
 DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
+class RootsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_PEM_FIELD_NUMBER: _builtins.int
+    LISTS_CLIENTS_FIELD_NUMBER: _builtins.int
+    key_pem: _builtins.str
+    """may be empty"""
+    lists_clients: _builtins.bool
+    def __init__(
+        self,
+        *,
+        key_pem: _builtins.str = ...,
+        lists_clients: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key_pem", b"key_pem", "lists_clients", b"lists_clients"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RootsRequest: _TypeAlias = RootsRequest  # noqa: Y015
+
+@_typing.final
+class RootsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class AgentsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.bool
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.bool = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class ProxiesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.bool
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.bool = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    DIGEST_FIELD_NUMBER: _builtins.int
+    HAS_KEY_FIELD_NUMBER: _builtins.int
+    IS_SWITCHED_FIELD_NUMBER: _builtins.int
+    AGENTS_FIELD_NUMBER: _builtins.int
+    PROXIES_FIELD_NUMBER: _builtins.int
+    digest: _builtins.bytes
+    """of the roots that the server trusts"""
+    has_key: _builtins.bool
+    """the newest root's key is on its disk"""
+    is_switched: _builtins.bool
+    """that root has signed its certificate"""
+    @_builtins.property
+    def agents(self) -> _containers.ScalarMap[_builtins.str, _builtins.bool]:
+        """Its agents by node, and its proxies by instance key: whether each has saved those roots."""
+
+    @_builtins.property
+    def proxies(self) -> _containers.ScalarMap[_builtins.str, _builtins.bool]: ...
+    def __init__(
+        self,
+        *,
+        digest: _builtins.bytes = ...,
+        has_key: _builtins.bool = ...,
+        is_switched: _builtins.bool = ...,
+        agents: _abc.Mapping[_builtins.str, _builtins.bool] | None = ...,
+        proxies: _abc.Mapping[_builtins.str, _builtins.bool] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["agents", b"agents", "digest", b"digest", "has_key", b"has_key", "is_switched", b"is_switched", "proxies", b"proxies"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RootsResponse: _TypeAlias = RootsResponse  # noqa: Y015
+
+@_typing.final
 class TapRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

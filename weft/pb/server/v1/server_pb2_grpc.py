@@ -60,6 +60,11 @@ class ServersStub:
                 request_serializer=weft_dot_agent_dot_v1_dot_agent__pb2.Rival.SerializeToString,
                 response_deserializer=weft_dot_agent_dot_v1_dot_agent__pb2.Rival.FromString,
                 _registered_method=True)
+        self.Roots = channel.unary_unary(
+                '/weft.server.v1.Servers/Roots',
+                request_serializer=weft_dot_server_dot_v1_dot_server__pb2.RootsRequest.SerializeToString,
+                response_deserializer=weft_dot_server_dot_v1_dot_server__pb2.RootsResponse.FromString,
+                _registered_method=True)
 
 
 class ServersServicer:
@@ -100,6 +105,13 @@ class ServersServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Roots(self, request, context):
+        """Gives a member the key of the servers' next root, and asks how far the rotation has come there.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ServersServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -127,6 +139,11 @@ def add_ServersServicer_to_server(servicer, server):
                     servicer.Meet,
                     request_deserializer=weft_dot_agent_dot_v1_dot_agent__pb2.Rival.FromString,
                     response_serializer=weft_dot_agent_dot_v1_dot_agent__pb2.Rival.SerializeToString,
+            ),
+            'Roots': grpc.unary_unary_rpc_method_handler(
+                    servicer.Roots,
+                    request_deserializer=weft_dot_server_dot_v1_dot_server__pb2.RootsRequest.FromString,
+                    response_serializer=weft_dot_server_dot_v1_dot_server__pb2.RootsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -264,6 +281,33 @@ class Servers:
             '/weft.server.v1.Servers/Meet',
             weft_dot_agent_dot_v1_dot_agent__pb2.Rival.SerializeToString,
             weft_dot_agent_dot_v1_dot_agent__pb2.Rival.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Roots(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/weft.server.v1.Servers/Roots',
+            weft_dot_server_dot_v1_dot_server__pb2.RootsRequest.SerializeToString,
+            weft_dot_server_dot_v1_dot_server__pb2.RootsResponse.FromString,
             options,
             channel_credentials,
             insecure,

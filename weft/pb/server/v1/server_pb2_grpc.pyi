@@ -44,6 +44,8 @@ class ServersStub:
     """Lists the sidecars that are subscribed at the called server."""
     Meet: _grpc.UnaryUnaryMultiCallable[_agent_pb2.Rival, _agent_pb2.Rival]
     """A server of a restored cluster calls the former servers. Each side describes itself."""
+    Roots: _grpc.UnaryUnaryMultiCallable[_server_pb2.RootsRequest, _server_pb2.RootsResponse]
+    """Gives a member the key of the servers' next root, and asks how far the rotation has come there."""
 
 @_typing.type_check_only
 class ServersAsyncStub(ServersStub):
@@ -58,6 +60,8 @@ class ServersAsyncStub(ServersStub):
     """Lists the sidecars that are subscribed at the called server."""
     Meet: _aio.UnaryUnaryMultiCallable[_agent_pb2.Rival, _agent_pb2.Rival]  # type: ignore[assignment]
     """A server of a restored cluster calls the former servers. Each side describes itself."""
+    Roots: _aio.UnaryUnaryMultiCallable[_server_pb2.RootsRequest, _server_pb2.RootsResponse]  # type: ignore[assignment]
+    """Gives a member the key of the servers' next root, and asks how far the rotation has come there."""
 
 class ServersServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -99,5 +103,13 @@ class ServersServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_agent_pb2.Rival, _abc.Awaitable[_agent_pb2.Rival]]:
         """A server of a restored cluster calls the former servers. Each side describes itself."""
+
+    @_abc_1.abstractmethod
+    def Roots(
+        self,
+        request: _server_pb2.RootsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_server_pb2.RootsResponse, _abc.Awaitable[_server_pb2.RootsResponse]]:
+        """Gives a member the key of the servers' next root, and asks how far the rotation has come there."""
 
 def add_ServersServicer_to_server(servicer: ServersServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
