@@ -18,6 +18,7 @@ from ..catalog.rules_digest import digest_of_rules
 from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import State
 from ..catalog.tables.services import watch_service
+from ..catalog.upgrade_gate import is_upgraded
 from ..cluster.errors import RestoreLocksOut
 from ..cluster.servers import registered_servers
 from ..errors import NotAccepted
@@ -110,6 +111,7 @@ class Restorer:
     ) -> tuple[Effects, RestoreTerms]:
         """Returns what the restore will do, and its command's terms. Raises NotAccepted, RestoreLocksOut."""
         terms = RestoreTerms(revives_secrets=request.revives_secrets, accessor_id=request.accessor_id)
+        terms.keeps_certificates = not request.revives_secrets and is_upgraded(before)  # 0.6.0 lacks it
         effects = await self._rehearsal.run(before, records, terms, self._writer.now_ms())
         if effects.locks_out:
             raise RestoreLocksOut

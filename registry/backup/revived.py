@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from ..acl.templates import GLOBAL_MANAGEMENT_ID
+from ..catalog.cross_table.current_certificates import ingress_certificates
 from ..catalog.cross_table.revoked_secrets import has_credential, has_member, has_token
 from ..catalog.state import State
 from ..catalog.tables.acl_tokens import TOKENS
@@ -27,7 +28,11 @@ class Secret(NamedTuple):
 
 def find_revived_secrets(saved: State, live: State, now_ms: int) -> list[Secret]:
     """Lists the secrets that work in `saved`, but not in `live`. Both are states of one cluster."""
-    return [*_revived_tokens(saved, live, now_ms), *_revived_credentials(saved, live, now_ms)]
+    return [
+        *_revived_tokens(saved, live, now_ms),
+        *_revived_credentials(saved, live, now_ms),
+        *_revived_certificates(saved, live),
+    ]
 
 
 def find_dropped_secrets(saved: State, before: State, restored: State, now_ms: int) -> list[Secret]:
@@ -77,3 +82,9 @@ def _revived_credentials(saved: State, live: State, now_ms: int) -> Iterator[Sec
     for credential in saved[CREDENTIALS].values():
         if not has_credential(live, credential):
             yield Secret("credential", credential.instance_key)
+
+
+def _revived_certificates(saved: State, live: State) -> list[Secret]:
+    present = ingress_certificates(live)
+    labels = {label for chain, label in ingress_certificates(saved).items() if chain not in present}
+    return [Secret("ingress certificate", label) for label in sorted(labels)]

@@ -9,6 +9,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..errors import Conflict, InvalidCommand, LogCorrupt
 from .command import Stamp, handles, new_command
+from .cross_table.current_certificates import keep_certificates
 from .cross_table.lasting_revocations import keep_revocations
 from .cross_table.peerings import reconcile_after_restore
 from .cross_table.restorer import keep_restorer
@@ -78,6 +79,8 @@ def _carry_over(
     if before.cluster == draft.state.cluster:
         if not terms.revives_secrets:
             yield from keep_secrets_revoked(draft, before)
+        if terms.keeps_certificates:
+            yield from keep_certificates(draft, before)
         keep_restorer(draft, before, terms.accessor_id)
     yield from keep_revocations(draft, before)
 

@@ -1233,22 +1233,26 @@ class RestoreTerms(_message.Message):
     REVIVES_SECRETS_FIELD_NUMBER: _builtins.int
     ACCESSOR_ID_FIELD_NUMBER: _builtins.int
     RULES_DIGEST_FIELD_NUMBER: _builtins.int
+    KEEPS_CERTIFICATES_FIELD_NUMBER: _builtins.int
     revives_secrets: _builtins.bool
     """tokens, credentials, join tokens and agents that have ended since come back"""
     accessor_id: _builtins.str
     """the token that asks for the restore, which stays"""
     rules_digest: _builtins.bytes
     """if set, the restore fails unless the access rules still have this digest"""
+    keeps_certificates: _builtins.bool
+    """an ingress certificate that was replaced since stays replaced"""
     def __init__(
         self,
         *,
         revives_secrets: _builtins.bool = ...,
         accessor_id: _builtins.str = ...,
         rules_digest: _builtins.bytes = ...,
+        keeps_certificates: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "revives_secrets", b"revives_secrets", "rules_digest", b"rules_digest"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "keeps_certificates", b"keeps_certificates", "revives_secrets", b"revives_secrets", "rules_digest", b"rules_digest"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
