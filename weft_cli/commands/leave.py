@@ -9,7 +9,7 @@ import click
 
 from weft.api_client import local_secret
 from weft.api_client.client import ApiClient, is_local
-from weft.kernel.errors import WeftError
+from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft_instance.redirect import nft
 
 from ..client.api_options import lazy_api_options, reject_cluster_flag
@@ -35,7 +35,8 @@ def command(connect: Callable[[], ApiClient], form: str) -> None:
     """Remove this machine, its services and its gateways from the cluster. The weft program stays installed.
 
     The command first stops each service without failing a request. It needs no token if the agent joined with
-    a join token. If no server answers, it prints the command that removes the node later.
+    a join token. If no server confirms the removal, the command still removes the units, and then exits 1.
+    Run it again once the servers are back.
     """
     systemd.require()
     departure = NodeRemoval(reject_cluster_flag(connect()))
@@ -52,13 +53,16 @@ def command(connect: Callable[[], ApiClient], form: str) -> None:
     departure.leave_via_agent()
     systemd.stop(AGENT)
     left_to_do = departure.leave_via_servers()
+    departure.save_for_retry()
     redirect_names.remove()
     _remove_files()
     facts = {"ServerRuns": has_server(), "MayStillBeListed": bool(left_to_do)}
     result = SERVER_STAYS if facts["ServerRuns"] else "This machine has left the cluster."
+    if left_to_do:
+        result = "This machine's agent and proxies are removed."
     report(result, has_changed=_installed_state() != before, form=form, facts=facts)
     if left_to_do:
-        say(f"warning: {left_to_do}", err=True)
+        raise EnvironmentProblem(left_to_do)
     if others := [path for path in systemd.SETTINGS.glob("*") if not path.name.startswith("server")]:
         say(f"Your own files stay in: {', '.join(sorted(map(str, others)))}", err=True)
 

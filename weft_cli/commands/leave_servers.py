@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from weft.answers.catalog import NodeServices
 
 DATA_DIR = Path("/var/lib/weft-agent")  # as set in weft-agent.service
+_NEEDED = "node", "registry_ca_pem", "https_addresses"  # of the agent's membership
 TIMEOUT_S = 10.0  # the request timeout; long enough for a server to report that it has no leader
 
 
@@ -28,7 +29,10 @@ class NodeRemoval:
 
     def __init__(self, api: ApiClient) -> None:
         self._api = api.without_waiting().fresh_copy(TIMEOUT_S)
-        self._membership = _read_agent_file("membership.json", "node", "registry_ca_pem", "https_addresses")
+        self._membership = _read_json(DATA_DIR / "membership.json", *_NEEDED) or _read_json(
+            _retry_file(), *_NEEDED
+        )
+        self._is_unanswered = False
         self._has_agent = SETTINGS_FILE.exists() or DATA_DIR.exists()
         self._runs = systemd.show(AGENT, "ActiveState") == "active"
         self._problem = "its agent is not running"
@@ -50,17 +54,26 @@ class NodeRemoval:
     def leave_via_servers(self) -> str:
         """Asks the servers to remove this node. Call this after the agent has stopped. Returns instructions
         for the operator if the node may still be listed, else ""."""
-        if self._state in ("clone", "removed") or _read_agent_file("place.json").get("clone_of"):
+        if self._state in ("clone", "removed") or _read_json(DATA_DIR / "place.json").get("clone_of"):
             return ""  # the node is already removed, or belongs to the machine that this one was cloned from
         if self._membership:
             self._problem = self._remove()
         if not self._problem or not (self._membership or self._has_agent):
             return ""
         node = self._membership.get("node") or _node_name()
+        retry = "run `weft leave` again, or " if self._is_unanswered else ""
         return (
-            f"the servers may still list the node {node} ({self._problem}); "
+            f"the servers may still list the node {node} ({self._problem}); {retry}"
             f"unless another machine has that name, run on a server: weft operator remove-agent {node}"
         )
+
+    def save_for_retry(self) -> None:
+        """Keeps the agent's token until a server has answered. Call it before the agent's files go."""
+        if self._is_unanswered:
+            kept = {key: self._membership.get(key) for key in (*_NEEDED, "acl_secret")}
+            systemd.write(_retry_file(), json.dumps(kept))
+        else:
+            _retry_file().unlink(missing_ok=True)
 
     def _remove(self) -> str:
         """Removes the node through any server. Returns the reason for a failure, or ""."""
@@ -79,6 +92,7 @@ class NodeRemoval:
                     continue
                 except WeftError as error:
                     problem = str(error)
+        self._is_unanswered = True
         return problem
 
     def _remove_with_clients(self, callers: list[ApiClient]) -> str:
@@ -106,10 +120,15 @@ def _other_machine_address(api: ApiClient, node: str) -> str:
     return "" if local_ip(document["Node"]["Address"]) else document["Node"]["Address"]
 
 
-def _read_agent_file(name: str, *needed: str) -> dict[str, Any]:
-    """Reads a JSON file of the agent. Returns {} if it is missing, damaged, or lacks a `needed` key."""
+def _retry_file() -> Path:
+    """No agent reads it, so the machine can join another cluster if this one is gone for good."""
+    return systemd.SETTINGS / "leaving.json"
+
+
+def _read_json(path: Path, *needed: str) -> dict[str, Any]:
+    """Returns {} if the file is missing, damaged, or lacks a `needed` key."""
     try:
-        document = json.loads((DATA_DIR / name).read_bytes())
+        document = json.loads(path.read_bytes())
     except OSError, ValueError:
         return {}
     return document if isinstance(document, dict) and set(needed) <= document.keys() else {}

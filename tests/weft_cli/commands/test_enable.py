@@ -416,14 +416,16 @@ def test_set_up_commands_say_in_json_whether_they_changed_anything(machine, monk
 
 @pytest.mark.parametrize("left_to_do", ["", "the servers may still list the node"])
 def test_leave_says_in_json_whether_the_node_may_still_be_listed(machine, monkeypatch, capsys, left_to_do):
-    removal = SimpleNamespace(leave_via_agent=lambda: None, leave_via_servers=lambda: left_to_do)
+    removal = SimpleNamespace(
+        leave_via_agent=lambda: None, leave_via_servers=lambda: left_to_do, save_for_retry=lambda: None
+    )
     monkeypatch.setattr(leave, "NodeRemoval", lambda _: removal)
     monkeypatch.setattr(leave, "weft_units", list)
     monkeypatch.setattr(leave, "_remove_redirects", lambda: None)
     monkeypatch.setattr(leave.redirect_names, "remove", lambda: None)
     monkeypatch.setattr(leave, "_remove_files", join.SETTINGS_FILE.unlink)  # the real one clears /var/lib
     systemd.write(join.SETTINGS_FILE, "")
-    assert run(["leave", "--format=json"]) == 0
+    assert run(["leave", "--format=json"]) == (1 if left_to_do else 0)
     out, err = capsys.readouterr()
     assert json.loads(out) == {"Changed": True, "ServerRuns": False, "MayStillBeListed": bool(left_to_do)}
     assert left_to_do in err

@@ -21,11 +21,15 @@ def depart(fake, tmp_path, monkeypatch):
         fake.answers({"State": state}, "/v1/agent/membership")
         fake.answers({"Node": {"Node": found, "Address": address}}, "/v1/catalog/node/vm1")
         monkeypatch.setattr(systemd, "show", lambda *_: "active" if state else "failed")
-        return NodeRemoval(ApiClient(fake.address)).leave_via_servers()
+        removal = NodeRemoval(ApiClient(fake.address))
+        left_to_do = removal.leave_via_servers()
+        removal.save_for_retry()
+        return left_to_do
 
     fake.answers(True)
     (tmp_path / "membership.json").write_text(json.dumps(MEMBERSHIP))
     monkeypatch.setattr(leave_servers, "DATA_DIR", tmp_path)
+    monkeypatch.setattr(systemd, "SETTINGS", tmp_path / "settings")
     monkeypatch.setattr(leave_servers, "ApiClient", lambda *_, **__: ApiClient(fake.address))
     monkeypatch.setattr(leave_servers, "local_ip", lambda address: address == "127.0.0.1")
     return departed
@@ -56,6 +60,20 @@ def test_refused_leave_suggests_remove_agent(depart, fake):
     fake.answers(b"Permission denied", "/v1/operator/agent/vm1", status=403)
     assert depart("joined").endswith("weft operator remove-agent vm1")
     assert fake.asked[-1] == "DELETE /v1/operator/agent/vm1"
+
+
+@pytest.mark.parametrize("status", [200, 403])
+def test_leave_keeps_the_token_for_a_retry_until_a_server_answers(depart, fake, tmp_path, status):
+    fake.answers(b"No cluster leader", "/v1/operator/agent/vm1", status=500)
+    assert "run `weft leave` again" in depart("joined")
+    (tmp_path / "membership.json").unlink()
+    assert "run `weft leave` again" in depart("")
+    (kept,) = systemd.SETTINGS.iterdir()
+    assert kept.stat().st_mode & 0o077 == 0
+
+    fake.answers(True, "/v1/operator/agent/vm1", status=status)
+    assert bool(depart("")) == (status == 403)
+    assert (fake.asked[-1], fake.tokens[-1], kept.exists()) == (REMOVAL, "own", False)
 
 
 def test_corrupt_membership_file_suggests_remove_agent(depart, tmp_path):
