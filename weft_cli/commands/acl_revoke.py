@@ -150,7 +150,8 @@ def revoke_everything(apis: Sequence[ApiClient], holder: Holder, accept: Sequenc
         *_find_gaps(holder, clusters),
         *_find_namesakes(holder, clusters),
     ]
-    kinds = sorted({survivor.kind.value for survivor in left}.difference(accept))
+    accepted = {*accept, Kind.LOGIN.value}  # no command can rule out a new login, so that is only printed
+    kinds = sorted({survivor.kind.value for survivor in left} - accepted)
     document = {
         "Complete": not kinds and not unconfirmed,
         "Clusters": [
