@@ -13,6 +13,7 @@ NODES = "/v1/catalog/nodes"
 PROXIES = "/v1/mesh/proxies"
 CHECKS = "/v1/health/state/any"
 PEERINGS = "/v1/peerings"
+METHODS = "/v1/acl/auth-methods"
 PREVIOUS = f"{PREVIOUS_RELEASE}.dev0"
 
 
@@ -43,6 +44,7 @@ HEALTHY = {
     PROXIES: proxies({}),
     CHECKS: [check("", "passing"), check("web-1", "passing")],
     PEERINGS: [],
+    METHODS: [],
 }
 ABSENT = proxies({"State": "absent", "DataPlane": "", "Version": ""})
 
@@ -117,3 +119,11 @@ def test_json_lists_findings_and_notes(check_upgrade):
     assert code == 1
     assert agent == {"Kind": "agent", "Name": "vm1", "Text": too_old("agent vm1", "0.4.0"), "Blocks": True}
     assert (note["Kind"], note["Blocks"]) == ("proxy", False)
+
+
+def test_auth_method_with_keys_over_plain_http_gets_a_note(check_upgrade):
+    urls = {"nomad": "http://localhost:4646/keys", "corp": "https://idp.example/keys"}
+    methods = {f"/v1/acl/auth-method/{name}": {"Config": {"jwksUrl": url}} for name, url in urls.items()}
+    code, (_, note) = check_upgrade({METHODS: [{"Name": name} for name in urls], **methods})
+    assert code == 0 and note.startswith("note: auth method nomad gets its keys from http://localhost:4646")
+    assert check_upgrade({METHODS: ApiError(401, "ACL support disabled")})[0] == 0
