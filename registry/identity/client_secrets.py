@@ -4,6 +4,7 @@ The method's configuration holds only a placeholder, so no read can show the sec
 to the settings that decide who receives the secret.
 """
 
+import hmac
 from dataclasses import replace
 
 import orjson
@@ -60,6 +61,15 @@ def open_client_secret(row: AuthMethod, box: SecretBox) -> str:
         raise KeyUnusable(
             f"auth method {row.name!r}: no operator key decrypts its client secret; set {FIELD} again"
         ) from None
+
+
+def has_same_secret(row: AuthMethod, other: AuthMethod, box: SecretBox) -> bool:
+    """Whether two methods of the type oidc have one client secret. False if no key opens one of them."""
+    try:
+        secrets = [open_client_secret(method, box).encode() for method in (row, other)]
+    except KeyUnusable:
+        return False
+    return hmac.compare_digest(*secrets)
 
 
 def _binding(row: AuthMethod) -> str:

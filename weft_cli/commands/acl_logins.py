@@ -10,13 +10,12 @@ import orjson
 from weft.answers import Json
 from weft.answers.acl import AuthMethod, BindingRule, Grants, Link, Role
 from weft.api_client.client import ApiClient
-from weft.kernel.durations import parse_duration_s
 from weft.kernel.errors import WeftError
 from weft.kernel.text import parse_json
 
 from ..client.api_options import api_options
 from ..client.enforcement import enforced_option
-from ..client.writes import create_once, show_write
+from ..client.writes import create_once, repeat, show_write, write
 from ..options.basic import description_option, read_text_or_stdin
 from ..views.output import show, show_text, takes_format
 from .acl_update import (
@@ -192,7 +191,7 @@ def method_create(
     display_name: str | None,
     description: str,
 ) -> None:
-    """Create the auth method NAME.
+    """Create the auth method NAME. A repeat changes nothing, and exits with 0.
 
     The type jwt needs BoundAudiences: the aud claim of the JWTs that are meant for Weft, or ["*"] for any.
     """
@@ -203,20 +202,10 @@ def method_create(
         body["TokenLocality"] = locality
     if display_name:
         body["DisplayName"] = display_name
-    stored = None
-    with suppress(WeftError):  # any error is left to the write
-        stored = api.get(f"/v1/acl/auth-method/{name}", consistent="")
-    row, is_new = create_once(api, "auth-method", body, stored, _is_same_method(stored, body))
-    show_write(form, row, f"Created: auth method {row['Name']}", has_changed=is_new)
-
-
-def _is_same_method(stored: Json | None, wanted: Json) -> bool:
-    """The servers never show the client's secret, so a method with one cannot be compared."""
-    if stored is None:
-        return False
-    lifetimes = {parse_duration_s(method.get("MaxTokenTTL") or "0s") for method in (stored, wanted)}
-    others = {name: value for name, value in wanted.items() if name != "MaxTokenTTL"}
-    return len(lifetimes) == 1 and has_fields(stored, others)
+    answer = write(api, "PUT", "/v1/acl/auth-method", body=body)  # only the servers can compare a secret
+    if not answer["Changed"]:
+        repeat(api, "auth-method", name)
+    show_write(form, answer["Result"], f"Created: auth method {name}", has_changed=answer["Changed"])
 
 
 def _read_config(name: str) -> Any:

@@ -1,7 +1,7 @@
 """`weft chaos`: starts and stops fault-injection experiments."""
 
+import hashlib
 import re
-import secrets
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any
@@ -19,9 +19,10 @@ from weft.protocol.warning_header import WARNINGS
 from ..client import name_completion
 from ..client.api_options import api_options
 from ..client.suggestions import LOOKUP_TIMEOUT_S, warn_unknown_services
+from ..client.writes import show_write, write
 from ..options.aliases import command_alias
 from ..options.basic import GroupedCommand, parse_pair, percent
-from ..views.output import say, show, show_json, show_result, takes_format, warn_if_acl_filtered
+from ..views.output import say, show, show_json, takes_format, warn_if_acl_filtered
 
 EXPERIMENT = "/v1/mesh/chaos/experiment"
 EXPERIMENTS = "/v1/mesh/chaos/experiments"
@@ -40,7 +41,9 @@ def command() -> None:
 
 @command.command(cls=GroupedCommand)
 @click.argument("service", shell_complete=name_completion.complete_services)
-@click.option("--name", metavar="NAME", help="The experiment's name.  [default: SERVICE and a random suffix]")
+@click.option(
+    "--name", metavar="NAME", help="The experiment's name.  [default: SERVICE and a hash of the other flags]"
+)
 @click.option("--abort", metavar="STATUS", help="Answer with this HTTP status code or gRPC status name.")
 @click.option(
     "--delay",
@@ -108,24 +111,25 @@ def start(
 
     The leader evaluates --stop-if every second, using the last 10 s of the sidecars' measurements. Injected
     failures do not count as errors, but calls that time out do. Injected delays count as latency.
-    The token needs service:write.
+    The token needs service:write. While the same experiment runs, a repeat changes nothing.
 
       weft chaos start orders --abort 503 --percent 10% --from web --for 5m --stop-if 'error-rate>5%'
     """
     body = {
-        "Name": name or f"{service}-{secrets.token_hex(3)}",
         "Service": service,
         "Duration": duration,
         "StopIf": list(conditions),
         "Fault": _build_fault(**params),
     }
-    experiment: Experiment = api.write("PUT", EXPERIMENT, body=body)
+    body["Name"] = name or f"{service}-{hashlib.sha256(orjson.dumps(body)).hexdigest()[:6]}"
+    answer = write(api, "PUT", EXPERIMENT, body=body)
+    experiment: Experiment = answer["Result"]
     unchecked = None if WARNINGS in api.response_headers else service  # the server names an unknown one
     warn_unknown_services(api, unchecked, *params["sources"], *services_in_conditions(conditions))
     note_blind_conditions(api, service, conditions, f"the experiment ends if that lasts {QUIET_SPAN_S} s")
     text = f"Started the experiment {experiment['Name']} on {service}. It ends at {experiment['EndsAt']}."
     hint = f"Stop it with: weft chaos stop {experiment['Name']}{api.cluster_flag}"
-    show_result(form, experiment, text, hint)
+    show_write(form, experiment, text, hint, has_changed=answer["Changed"])
 
 
 def services_in_conditions(conditions: tuple[str, ...]) -> list[str]:
@@ -354,10 +358,10 @@ def stop(context: click.Context, api: ApiClient, form: str, name: str | None, ev
     if bool(name) == everything:
         raise click.UsageError("specify either an experiment name or --all")
     answer: Stopped = api.call("DELETE", EXPERIMENTS if everything else f"{EXPERIMENT}/{name}")
-    lines = [f"Stopped the experiment {stopped_name}." for stopped_name in answer["Stopped"]] or [
-        "No experiment was running."
-    ]
-    show_result(form, answer, *lines)
+    lines = [f"Stopped the experiment {stopped_name}." for stopped_name in answer["Stopped"]]
+    if not lines:
+        lines = ["No experiment was running." if everything else f"The experiment {name} has ended."]
+    show_write(form, answer, *lines, has_changed=bool(answer["Stopped"]))
     if answer["Denied"]:
         say(f"The token may not stop these experiments: {', '.join(answer['Denied'])}", err=True)
         context.exit(1)

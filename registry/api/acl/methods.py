@@ -6,8 +6,10 @@ from typing import Annotated
 from weft.answers import acl as answers
 
 from ...catalog.acl_rules import Mode
-from ...catalog.tables.acl_auth_methods import AUTH_METHODS, AuthMethod
+from ...catalog.rows import same_content
+from ...catalog.tables.acl_auth_methods import AUTH_METHODS, OIDC, AuthMethod
 from ...catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
+from ...identity.client_secrets import has_same_secret
 from ...identity.login_fields import check_audiences, check_bind_vars, check_claim_names, with_default_ttl
 from ...identity.login_warnings import login_warnings
 from ..http.declare import Routes
@@ -17,6 +19,7 @@ from ..http.operation import NOT_FOUND, WARNS, Status, Text
 from ..http.permission import ACL_READ, ACL_WRITE
 from ..http.respond import Reply
 from ..ids import generate_id
+from ..review import review_of, reviewed
 from . import bodies, views
 from .blocking import blocking
 from .common_parameters import AUTH_METHOD, EDITS, ID, NAME
@@ -34,10 +37,27 @@ async def list_methods(call: Call) -> Reply:
     return call.json([views.render_method_stub(row) for row in latest_state(call)[AUTH_METHODS].values()])
 
 
-@ROUTES.add("PUT /v1/acl/auth-method", ACL_WRITE, answers.AuthMethod, _NAME_IN_USE, WARNS)
+@ROUTES.add("PUT /v1/acl/auth-method", ACL_WRITE, answers.AuthMethod, _NAME_IN_USE, WARNS, reviewed)
 async def create_method(call: Call, body: bodies.AuthMethodBody) -> Reply:
-    """Create an auth method."""
-    return await _set_method(call, bodies.to_auth_method(body), None)
+    """Create an auth method.
+
+    With `effect`, it is no error if the same method exists, with the same client secret.
+    """
+    row = _prepare_method(call, bodies.to_auth_method(body), None)
+    if review_of(call).is_asked and _is_stored(call, row):
+        return _method_reply(call, row.name)
+    return await _set_method(call, row, Mode.CREATE)
+
+
+def _is_stored(call: Call, row: AuthMethod) -> bool:
+    state = latest_state(call)
+    stored = state[AUTH_METHODS].get((row.name,))
+    if stored is None:
+        return False
+    compared = replace(row, client_secret=stored.client_secret, has_default_ttl=stored.has_default_ttl)
+    if not same_content(compared, stored):
+        return False
+    return row.type != OIDC or has_same_secret(row, stored, require_acls(call).secret_box(state))
 
 
 @ROUTES.add("GET /v1/acl/auth-method/{name}", ACL_READ, answers.AuthMethod, NAME, NOT_FOUND, blocking)
@@ -58,7 +78,8 @@ async def update_method(call: Call, body: bodies.AuthMethodBody) -> Reply:
         raise not_found_error("auth method")
     if row.type not in ("", old.type):
         raise BadRequest("Changing an auth method's type is not permitted")
-    return await _set_method(call, replace(row, name=name, type=old.type), old)
+    row = _prepare_method(call, replace(row, name=name, type=old.type), old)
+    return await _set_method(call, row, Mode.UPDATE)
 
 
 @ROUTES.add("DELETE /v1/acl/auth-method/{name}", ACL_WRITE, bool, NAME, *EDITS, warns_of(method_peers))
@@ -81,13 +102,16 @@ def _method_reply(call: Call, name: str) -> Reply:
     return call.json(views.render_auth_method(row))
 
 
-async def _set_method(call: Call, row: AuthMethod, old: AuthMethod | None) -> Reply:
+def _prepare_method(call: Call, row: AuthMethod, old: AuthMethod | None) -> AuthMethod:
+    """Returns the row to store in place of `old`. Raises InvalidCommand."""
     row = require_acls(call).prepare_method(latest_state(call), row, old)
     check_claim_names(row, old)
     check_audiences(row, old)
-    if row.has_default_ttl:
-        row = with_default_ttl(row, old)
-    await store(call, row, Mode.UPDATE if old else Mode.CREATE)
+    return with_default_ttl(row, old) if row.has_default_ttl else row
+
+
+async def _set_method(call: Call, row: AuthMethod, mode: Mode) -> Reply:
+    await store(call, row, mode)
     reply = _method_reply(call, row.name)
     failures = await call.parts.server.provider_checks.warnings([row])
     return add_warnings(reply, (*failures.values(), *login_warnings(latest_state(call), row)))

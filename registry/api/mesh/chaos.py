@@ -27,9 +27,11 @@ from ...config_entries.fields import text as text_field
 from ...config_entries.inbound import FaultRule
 from ...config_entries.schema import read, to_document
 from ...config_entries.stop_conditions import Condition, parse
+from ...effects.effect import Effect
 from ...mesh.validation import check_nested_objects
 from ...rollouts.experiments.runner import evaluate_stop_conditions
 from ...rollouts.judge.stop_conditions import Finding
+from .. import review
 from ..http import can_read, parameters
 from ..http.declare import Routes
 from ..http.errors import BadRequest, NotFound
@@ -45,6 +47,7 @@ ROUTES = Routes("traffic")
 _NAME = parameters.text("name", "The experiment's name.")
 
 DURATION_MS = 5 * 60 * 1000  # an experiment's default duration
+DURATION_SLACK_MS = 1000  # an experiment's end is set a moment before its start is
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,18 +68,36 @@ class ExperimentRequest:
     Rights("`service:write` on the service, and `service:read` on those in `StopIf`"),
     WARNS,
     CONFLICT,
+    review.reviewed,
 )
 async def start(call: Call, body: Annotated[Json, Schema("ExperimentRequest")]) -> Reply:
     """Start an experiment.
 
-    Its `Fault` has neither `Name` nor `EndsAt`.
+    Its `Fault` has neither `Name` nor `EndsAt`. If the same experiment runs already, it stays as it is.
     """
     request = _read_request(call, body)
     for condition in _parse_conditions(request.stop_if):
         call.caller.require("service", condition.watched_service(request.service), Access.READ)
-    row = _build_experiment(request, call.parts.writer.now_ms(), call.caller.accessor_id)
-    await call.parts.writer.propose(partial(experiments.start_experiment, row=row))
+    now_ms = call.parts.writer.now_ms()
+    row = _build_experiment(request, now_ms, call.caller.accessor_id)
+    stored = call.parts.log.view()[EXPERIMENTS].get((row.name,))
+    if stored and _is_running(stored, now_ms) and _is_repeat(row, stored):
+        row = stored
+    else:
+        await call.parts.writer.propose(partial(experiments.start_experiment, row=row))
+        review.add_effect(call, Effect())
     return call.json(_render_experiment(row, []), warning_header(await start_warnings(call, row)))
+
+
+def _is_repeat(row: Experiment, stored: Experiment) -> bool:
+    """Whether the two differ only in who has started them, and when."""
+    fault = replace(experiments.decode_fault(row.fault), ends_at=_format_time(stored.ends_ms))
+    longer_ms = (row.ends_ms - row.started_ms) - (stored.ends_ms - stored.started_ms)
+    return (
+        (row.service, row.stop_if) == (stored.service, stored.stop_if)
+        and experiments.encode_fault(fault) == stored.fault
+        and abs(longer_ms) < DURATION_SLACK_MS
+    )
 
 
 def _read_request(call: Call, body: Json) -> ExperimentRequest:
@@ -168,15 +189,19 @@ def _is_running(row: Experiment, now_ms: int) -> bool:
     NOT_FOUND,
 )
 async def stop(call: Call) -> Reply:
-    """Stop an experiment."""
+    """Stop an experiment.
+
+    For one that has ended within the last hour, `Stopped` is empty.
+    """
     # An experiment that the token may not read counts as missing.
     name = call.require_name("Missing experiment name")
     row = call.parts.log.view()[EXPERIMENTS].get((name,))
-    if row is None or not row.runs or not _may_read(call.caller.may, row):
+    if row is None or not _may_read(call.caller.may, row):
         _require_any_write(call)
-        raise NotFound(f"no experiment {name[:128]!r} is running; see: weft chaos list")
+        raise NotFound(f"no experiment {name[:128]!r}; see: weft chaos list --all")
     call.caller.require("service", row.service, Access.WRITE)
-    return call.json(answers.Stopped(Stopped=await _stop_experiments(call, [row]), Denied=[]))
+    stopped = await _stop_experiments(call, [row]) if row.runs else []
+    return call.json(answers.Stopped(Stopped=stopped, Denied=[]))
 
 
 @ROUTES.add(

@@ -102,6 +102,27 @@ def test_oidc_method_is_created_and_updated_without_showing_its_secret(acl, tmp_
 
 
 @pytest.mark.parametrize(
+    ("kind", "config", "other"),
+    [
+        ("oidc", mock_oidc.CONFIG, {"OIDCClientSecret": "another"}),
+        ("jwt", METHOD["Config"], {"BoundIssuer": "another"}),
+    ],
+)
+def test_repeated_creation_of_a_method_is_unchanged_unless_it_differs(acl, tmp_path, kind, config, other):
+    path = tmp_path / "twice.json"
+    path.write_text(json.dumps(config))
+    create = f"auth-method create twice --type {kind} --config {path}"
+    assert "unchanged" not in acl(create)
+    stored = acl("auth-method read twice --format json")
+    assert "unchanged" in acl(create).splitlines()
+    assert "already exists" in acl(f"{create} --max-token-ttl 1h", code=1)
+    path.write_text(json.dumps(config | other))
+    assert "already exists" in acl(create, code=1)
+    assert acl("auth-method read twice --format json") == stored
+    acl("auth-method delete twice")
+
+
+@pytest.mark.parametrize(
     ("command", "ttl"),
     [
         ("acl auth-method create timed --config", "8h0m0s"),

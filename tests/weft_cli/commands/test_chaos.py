@@ -2,8 +2,11 @@
 
 import pytest
 
+from tests.weft_cli.commands.auth_method import MANAGEMENT, guarded
 from weft_cli.commands.chaos import describe_fault, parse_delay
 from weft_cli.program import run
+
+__all__ = ["guarded"]
 
 
 @pytest.mark.parametrize(
@@ -39,6 +42,21 @@ def test_invalid_arguments_are_rejected(
 ) -> None:
     assert run(["chaos", *arguments, "--http-addr", "127.0.0.1:1"]) == 2
     assert says in capsys.readouterr().err
+
+
+def test_repeat_is_unchanged_unless_its_input_differs(guarded, capsys):
+    def chaos(line):
+        code = run(["chaos", *line.split(), "--http-addr", guarded.http, "--token", MANAGEMENT])
+        return code, "unchanged" in capsys.readouterr().out.splitlines()
+
+    named = "start orders --name exp1 --abort 503"
+    for line in named, "start orders --reset", "stop exp1", "stop --all":
+        assert [chaos(line), chaos(line)] == [(0, False), (0, True)], line
+    assert chaos(named) == (0, False)
+    for flags in "--abort 500", "--percent 5", "--from web", "--for 6m", "--stop-if p99>1s":
+        assert chaos(f"{named} {flags}") == (1, False), flags
+    assert chaos(named.replace("orders", "users")) == (1, False)
+    assert chaos("stop exp2") == (1, False)
 
 
 def test_describe_summarizes_fault() -> None:

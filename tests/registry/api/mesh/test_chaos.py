@@ -33,7 +33,9 @@ async def test_experiment_can_be_started_listed_and_stopped(client: Client) -> N
     found = await one(client)
     assert (found["Status"], found["Reason"], found["Observed"]) == ("ended", "stopped", [])
     status, _, answer = await client.call("DELETE", "/v1/mesh/chaos/experiment/exp1")
-    assert (status, answer) == (404, b"no experiment 'exp1' is running; see: weft chaos list")
+    assert (status, json.loads(answer)) == (200, {"Stopped": [], "Denied": []})
+    status, _, answer = await client.call("DELETE", "/v1/mesh/chaos/experiment/exp2")
+    assert (status, answer) == (404, b"no experiment 'exp2'; see: weft chaos list --all")
 
 
 async def test_start_warns_of_a_name_that_nothing_has(client: Client) -> None:
@@ -66,7 +68,7 @@ async def test_invalid_experiment_error_gives_field(client: Client) -> None:
         status, _, answer = await client.call("PUT", "/v1/mesh/chaos/experiment", body(**fields))
         assert (status, says in answer) == (400, True), (fields, answer)
     await start(client)
-    status, _, answer = await client.call("PUT", "/v1/mesh/chaos/experiment", body())
+    status, _, answer = await client.call("PUT", "/v1/mesh/chaos/experiment", body(Duration="1m"))
     assert (status, b"runs already" in answer) == (409, True)
 
 
