@@ -77,9 +77,9 @@ class RightsComparison:
             kept = self._after[ROLE_IMPORTS].get((consent.peer,))
             ceiling = _link("policy", kept.ceiling) if kept else NO_GRANTS
             is_lower = self._reverse._is_wider_link(ceiling, _link("policy", consent.ceiling))
-            for row in (
-                self._before[IMPORTED_ACL].prefix((consent.peer, TOKEN)) if is_lower or blocked else ()
-            ):
+            if not (is_lower or blocked):
+                continue
+            for row in self._before[IMPORTED_ACL].prefix((consent.peer, TOKEN)):
                 yield qualified(row.id, row.peer) if is_lower or row.id in blocked else None
 
     def peers_with_wider_copies(self, narrowed: Iterable[str]) -> Iterator[str | None]:
@@ -114,11 +114,12 @@ class RightsComparison:
 
     def _relinked_tokens(self) -> Generator[None, None, dict[Grants, list[Token]]]:
         """Returns the unchanged tokens by their grants, but only if a policy or role has changed."""
+        if not self._has_changed_links:
+            return {}
         if self._by_grants is None:
             found = defaultdict[Grants, list[Token]](list)
             changed = {old.accessor_id for old, _ in self._changed_tokens() if old}
-            tokens = self._before[TOKENS].values() if self._has_changed_links else ()
-            for some in batched(tokens, _TOKENS_PER_STEP, strict=False):
+            for some in batched(self._before[TOKENS].values(), _TOKENS_PER_STEP, strict=False):
                 for token in some:
                     if token.accessor_id not in changed:
                         found[token.grants].append(token)
@@ -204,11 +205,9 @@ class RightsComparison:
             return
         start, variable, _ = rule.bind_name.partition("${")
         names = {start: None}
-        for state in (self._before, after) if variable else ():
-            for (name,), _row in state[_BY_NAME[rule.bind_type]].items((start,)):
-                if not name.startswith(start):
-                    break
-                names[name] = None
+        if variable:
+            for state in self._before, after:
+                names |= dict.fromkeys(_names_with_prefix(state, rule.bind_type, start))
         for name in names:
             old, new = (_link_by_name(state, rule.bind_type, name) for state in (self._before, after))
             yield (
@@ -269,6 +268,13 @@ def _link(kind: str, row_id: str) -> Grants:
 def _link_by_name(state: State, kind: str, name: str) -> Grants:
     row = state[_BY_NAME[kind]].get((name,))
     return _link(kind, row.id) if row else NO_GRANTS
+
+
+def _names_with_prefix(state: State, kind: str, prefix: str) -> Iterator[str]:
+    for (name,), _row in state[_BY_NAME[kind]].items((prefix,)):
+        if not name.startswith(prefix):
+            break
+        yield name
 
 
 def _may_admit_more(old: AuthMethod, new: AuthMethod) -> bool:

@@ -86,7 +86,7 @@ async def await_enforcement(
     for enforcer in filter(None, await collect_in_slices(found)):
         key = enforcer.row.instance_key
         enforcers[key] = max(enforcer, enforcers.get(key, enforcer), key=lambda rival: rival.needed_index)
-    peers = [link for link in state[PEER_LINKS].values() if revoked_at and link.may_connect]
+    peers = [link for link in state[PEER_LINKS].values() if link.may_connect] if revoked_at else []
     settled = list[Place]()
     pause_s = PAUSE_MIN_S
     while True:
@@ -148,7 +148,9 @@ def _verifiers(
             return revoked_at
         return min(revoked_at, rules_index(state, service))
 
-    for row in state[SERVICES].values() if revoked_at else ():
+    if not revoked_at:
+        return
+    for row in state[SERVICES].values():
         must_know = row.kind != MESH_GATEWAY and _may_run(state, row)  # a mesh gateway sees no certificate
         yield _Enforcer(row, needed_index(row.connects_to)) if must_know else None
 
