@@ -4,13 +4,12 @@ import pytest
 
 from registry.agent_join.keepalive import TOKEN_DELETED
 from registry.catalog.tables.members import MEMBERS
-from tests.registry.access.test_machines import site  # noqa: F401
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.parametrize("site", ["agent"], indirect=True)
 
 
-async def test_agent_whose_token_is_deleted_loses_its_lease_until_it_joins_again(site):  # noqa: F811
+async def test_agent_whose_token_is_deleted_loses_its_lease_until_it_joins_again(site):
     def has_lease():
         return any(lease.node == "vm1" for lease in site.server.client.registry._agents_port.leases)
 
@@ -30,7 +29,7 @@ async def test_agent_whose_token_is_deleted_loses_its_lease_until_it_joins_again
     assert site.instances() == {"web"}
 
 
-async def test_confirmation_means_that_the_cache_has_dropped_the_token(site):  # noqa: F811
+async def test_confirmation_means_that_the_cache_has_dropped_the_token(site):
     token = await site.person()
     await site.machine.told("GET", "/v1/agent/services", token=token["SecretID"])
     cache = site.machine.client.registry._callers
