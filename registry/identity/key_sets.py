@@ -21,6 +21,7 @@ from ..acl.key_set import (
     read_key_set,
 )
 from .errors import KeysUnreachable
+from .local_keys import owned_url
 
 log = structlog.get_logger(__name__)
 
@@ -98,6 +99,8 @@ async def fetch_keys(source: RemoteKeys) -> tuple[PublicKey, ...]:
         return await outside.get(str(URL(url)), roots_pem=roots)  # URL escapes what is not ASCII
 
     url = source.url
+    if source.is_plaintext:
+        url = str(await asyncio.to_thread(owned_url, URL(url)))  # a look-up of a user may hang
     if source.discovered:
         url = parse_jwks_uri(await get(url.rstrip("/") + DISCOVERY_PATH), url)
     return read_key_set(await get(url))
