@@ -6,17 +6,18 @@
 import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from itertools import chain
 
 from ca.rotation import FALL_BACK
 from weft.kernel.durations import format_duration
-from weft.protocol.peers import qualified, split_qualified
+from weft.protocol.peers import qualified
 
 from ..acl.access import Access
 from ..acl.authorizer import Authorizer
 from ..catalog.state import State
 from ..catalog.tables.authority import CaSettings, read_authority, rotation_state
 from ..catalog.tables.credentials import CREDENTIALS
-from ..catalog.tables.holders import all_holders, obtained_by_token
+from ..catalog.tables.holders import obtained_by_peer
 from ..catalog.tables.imported_acl import IMPORTED_ACL, TOKEN
 from ..catalog.tables.imported_services import IMPORTED_SERVICES
 from ..catalog.tables.members import MEMBERS
@@ -55,12 +56,12 @@ def of_policy_deletion(call: Call, policy_id: str) -> Iterator[str]:
                 f"to set another: weft acl peer accept {consent.peer} --ceiling POLICY"
             )
             yield from _of_refusing_tokens(call, consent.peer)
+            yield from surviving_credentials(call, consent.peer)
 
 
 def _of_refusing_tokens(call: Call, peer: str) -> Iterator[str]:
     if count := sum(1 for _ in call.parts.log.view()[IMPORTED_ACL].prefix((peer, TOKEN))):
         yield f"tokens from {peer} that stop working here: {count}"
-    yield from surviving_credentials(call, peer)
 
 
 def surviving_credentials(call: Call, peer: str, accessor_id: str = "") -> Iterator[str]:
@@ -68,13 +69,8 @@ def surviving_credentials(call: Call, peer: str, accessor_id: str = "") -> Itera
 
     With `accessor_id`, only that token counts.
     """
-    state = call.parts.log.view()
-    tokens = [
-        holder_id
-        for holder_id in all_holders(state)
-        if split_qualified(holder_id)[1] == peer and accessor_id in ("", holder_id)
-    ]
-    if names := [name for token_id in tokens for name in obtained_by_token(state, token_id)]:
+    obtained = obtained_by_peer(call.parts.log.view(), peer)
+    if names := obtained.get(accessor_id) if accessor_id else list(chain(*obtained.values())):
         shown = _format_names(names, call.caller.may, lambda may, _: may.allows("acl", "", Access.WRITE))
         remedy = (
             f"run: weft acl token delete {accessor_id} --everything" if accessor_id else "see: weft doctor"

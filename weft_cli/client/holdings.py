@@ -1,5 +1,6 @@
 """Fetches from one cluster the tokens, credentials, sessions and created objects of a person or token."""
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import click
@@ -8,6 +9,21 @@ from weft.answers.acl import HeldToken, Holdings, NamedPerson, Token
 from weft.api_client.client import ApiClient
 
 PATH = "/v1/acl/holdings"
+
+credentials_option = click.option(
+    "--revoke-credentials/--keep-credentials",
+    "revokes",
+    default=None,
+    allow_from_autoenv=False,
+    help="End the instances and certificates that depend on the tokens, or let them run.",
+)
+
+
+def ending_query(revokes: bool | None, accept: Sequence[str]) -> dict[str, object]:
+    """The query of a write that ends tokens. `revokes` is None if the operator has not decided."""
+    if revokes is None:
+        return {"accept": accept}
+    return {"accept": accept, "credentials": "revoke" if revokes else "keep"}
 
 
 class Holder(NamedTuple):

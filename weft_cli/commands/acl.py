@@ -14,6 +14,7 @@ from ..client.enforcement import enforced_option
 from ..client.holdings import (
     Holder,
     bare_token,
+    credentials_option,
     fetch_holdings,
     list_logins,
     parse_holder,
@@ -195,13 +196,7 @@ def token_update(api: ApiClient, form: str, accessor: str, description: str | No
 @token.command("delete")
 @click.argument("accessor", required=False)
 @_subject_options
-@click.option(
-    "--revoke-credentials/--keep-credentials",
-    "revokes",
-    default=None,
-    allow_from_autoenv=False,
-    help="End the instances and certificates that depend on the token, or delete only the token.",
-)
+@credentials_option
 @click.option(
     "--everything",
     is_flag=True,

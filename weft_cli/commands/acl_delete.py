@@ -11,7 +11,7 @@ from weft.api_client.client import ApiClient, ApiError, TooOld
 from weft.protocol import holders
 from weft.protocol.overrides import describe_refusal, override_id
 
-from ..client.holdings import Holder
+from ..client.holdings import Holder, ending_query
 from ..client.writes import show_write, was_deleted, write
 from ..views import survivors
 from ..views.output import say, show_result
@@ -88,8 +88,7 @@ def _delete_token(
 ) -> tuple[dict[str, Any], list[str]]:
     accessor = row["AccessorID"]
     revokes = decision is not False
-    query = {} if decision is None else {"credentials": "revoke" if revokes else "keep"}
-    write(api, "DELETE", f"/v1/acl/token/{accessor}", {**query, "accept": accept})
+    write(api, "DELETE", f"/v1/acl/token/{accessor}", ending_query(decision, accept))
     credentials = holders.from_headers(api.response_headers)
     if credentials is None:
         raise TooOld("the credentials of the deleted token")

@@ -9,8 +9,10 @@ from weft.api_client.client import ApiClient
 
 from ..client.api_options import api_options
 from ..client.enforcement import enforced_option
+from ..client.holdings import credentials_option, ending_query
 from ..client.shared_roles import await_peers, peer_statuses, unconfirmed_peers
 from ..client.writes import write
+from ..options.changes import accept_option
 from ..views.output import say, show, show_result, takes_format
 from .acl_update import fetch_by_name
 
@@ -71,12 +73,17 @@ def accept(api: ApiClient, form: str, name: str, ceiling: str, max_stale: str) -
 
 @peer.command()
 @click.argument("name", metavar="PEER")
+@credentials_option
+@accept_option()
 @enforced_option
 @api_options
 @takes_format
-def reject(api: ApiClient, form: str, name: str) -> None:
-    """Stop accepting the roles of PEER. Its tokens stop working here at once."""
-    write(api, "DELETE", f"/v1/acl/import/{name}")
+def reject(api: ApiClient, form: str, name: str, revokes: bool | None, accept: tuple[str, ...]) -> None:
+    """Stop accepting the roles of PEER. Its tokens stop working here at once.
+
+    If instances or certificates depend on them, the command names those, and changes nothing.
+    """
+    write(api, "DELETE", f"/v1/acl/import/{name}", ending_query(revokes, accept))
     show_result(form, {"Peer": name}, f"No token of {name} works here any more.")
 
 

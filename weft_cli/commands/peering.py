@@ -15,6 +15,7 @@ from weft.kernel.files import read_text
 from ..client.api_options import api_options
 from ..client.conditional import if_unchanged
 from ..client.enforcement import enforced_option
+from ..client.holdings import credentials_option, ending_query
 from ..client.impact import warn_before_write, yes_option
 from ..client.writes import show_write, was_deleted, write
 from ..options.aliases import command_alias
@@ -266,14 +267,19 @@ def _format_age(seconds: float | None, suffix: str = "") -> str:
 @command.command()
 @click.argument("name")
 @yes_option
+@credentials_option
+@accept_option()
 @enforced_option
 @api_options
 @takes_format
-def delete(api: ApiClient, form: str, name: str, yes: bool) -> None:
+def delete(
+    api: ApiClient, form: str, name: str, yes: bool, revokes: bool | None, accept: tuple[str, ...]
+) -> None:
     """Delete the peering NAME, with its imported services, roots, roles and tokens.
 
     Calls in both directions fail from then on. Config entries and intentions that name the peer stay.
-    The command first says what it cuts off, and which credentials keep working.
+    The command first says what it cuts off. If instances or certificates depend on the peer's tokens, it
+    names those, and deletes nothing.
     """
     try:
         query = if_unchanged(_fetch_peering(api, name))
@@ -283,5 +289,5 @@ def delete(api: ApiClient, form: str, name: str, yes: bool) -> None:
         query = {}
     if query:
         warned = warn_before_write(api, f"peering/{name}", yes=yes)
-        write(api, "DELETE", f"/v1/peering/{name}", query, warned=warned)
+        write(api, "DELETE", f"/v1/peering/{name}", {**query, **ending_query(revokes, accept)}, warned=warned)
     show_write(form, {"Name": name}, f"Deleted: peering {name}", has_changed=bool(query))

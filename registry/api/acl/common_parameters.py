@@ -13,5 +13,14 @@ ACCESSOR = parameters.text(
 AUTH_METHOD = parameters.text("authmethod", "Only those of this auth method.")
 POLICY = parameters.text("policy", "Only those with the policy of this id.")
 IMPORTED = parameters.boolean("imported", "Also list those that peers share with this cluster.")
+CREDENTIALS = parameters.choice(
+    "credentials",
+    "What else ends, even if a token has ended already. `held`, the default: its certificates, and those "
+    "of its instances that hold a credential. `revoke`: also its other instances. `keep`: nothing. "
+    "With `effect`, the default is `revoke`, but needs `accept` if that ends anything.",
+    "held",
+    "revoke",
+    "keep",
+)
 EDITS = (CAS, NOT_FOUND, CONFLICT, reviewed)
 """What each update and deletion takes and answers."""

@@ -49,7 +49,7 @@ from ..http.operation import NOT_FOUND, WARNS
 from ..http.permission import ACL_READ, ACL_WRITE
 from ..http.respond import Reply
 from ..http.route import at_leader
-from . import bodies
+from . import bodies, peer_credentials
 from .common_parameters import ACCESSOR
 from .context import latest_state, not_found_error, require_acls
 
@@ -129,14 +129,26 @@ async def accept_roles(call: Call, body: RoleImportBody) -> Reply:
     return call.json(True, warning_header(shown))
 
 
-@ROUTES.add("DELETE /v1/acl/import/{peer}", ACL_WRITE, bool, _PEER, NOT_FOUND, WARNS, review.reviewed)
+@ROUTES.add(
+    "DELETE /v1/acl/import/{peer}",
+    ACL_WRITE,
+    bool,
+    _PEER,
+    *peer_credentials.PARAMETERS,
+    NOT_FOUND,
+    review.NOT_ACCEPTED,
+    WARNS,
+    review.reviewed,
+)
 async def reject_roles(call: Call) -> Reply:
     """Stop accepting a peer's roles.
 
-    All its tokens stop working here.
+    All its tokens stop working here, and the credentials that they have obtained are revoked.
     """
-    await _propose(call, ShareRoles(peer=call.require_name(_NO_PEER), policy="", withdraws=True))
-    return call.json(True, warning_header(list(impact.surviving_credentials(call, call.name))))
+    consent = ShareRoles(peer=call.require_name(_NO_PEER), policy="", withdraws=True)
+    build = partial(share_roles, consent=consent)
+    texts = await peer_credentials.end_sharing(call, consent.peer, build, _receipt(consent))
+    return call.json(True, warning_header(texts))
 
 
 @ROUTES.add("PUT /v1/acl/block/{accessor}", ACL_WRITE, bool, ACCESSOR, NOT_FOUND, WARNS, review.reviewed)
@@ -165,9 +177,12 @@ async def _set_block(call: Call, *, withdraws: bool) -> Reply:
 
 
 async def _propose(call: Call, consent: ShareRoles) -> Reply:
-    receipt = Receipt(kind="sharing", names=[f"{consent.peer}/{consent.role or consent.token}"])
-    await review.propose(call, partial(share_roles, consent=consent), receipt)
+    await review.propose(call, partial(share_roles, consent=consent), _receipt(consent))
     return call.json(True)
+
+
+def _receipt(consent: ShareRoles) -> Receipt:
+    return Receipt(kind="sharing", names=[f"{consent.peer}/{consent.role or consent.token}"])
 
 
 @ROUTES.add("GET /v1/acl/peers", ACL_READ, list[answers.RoleSharing], at_leader)

@@ -37,7 +37,7 @@ from ...peering.session import Session
 from ...peering.status import export_mismatches, export_warnings, gateway_warnings, state_of
 from ...peering.token import parse_token
 from .. import impact, review
-from ..acl import sharing
+from ..acl import peer_credentials, sharing
 from ..acl.warnings import offline_peer_warnings
 from ..http import can_read, parameters
 from ..http.cas import CAS, apply_cas
@@ -196,11 +196,21 @@ def get(reading: ReadRequest) -> ReadResult:
     return read_result(reading.state.read(None, *keys), body)
 
 
-@ROUTES.add("DELETE /v1/peering/{name}", PEERING_WRITE, None, _NAME, CAS, WARNS, CONFLICT, review.reviewed)
+@ROUTES.add(
+    "DELETE /v1/peering/{name}",
+    PEERING_WRITE,
+    None,
+    _NAME,
+    CAS,
+    *peer_credentials.PARAMETERS,
+    WARNS,
+    CONFLICT,
+    review.reviewed,
+)
 async def delete(call: Call) -> Reply:
     """Delete a peering.
 
-    Its imports and roots go with it.
+    Its imports and roots go with it, and so do the credentials that its tokens have obtained here.
     """
     state = call.parts.log.view()
     command = DeletePeering(name=call.require_name(_NO_NAME), remembers_name=True)
@@ -210,7 +220,9 @@ async def delete(call: Call) -> Reply:
     texts += impact.of_peering_deletion(call, call.name)
     _require_peering(call.parts)
     receipt = Receipt(kind="peering", names=[call.name], is_deletion=True)
-    await review.propose(call, peering_command(delete_peering=command), receipt)
+    texts += await peer_credentials.end_sharing(
+        call, call.name, peering_command(delete_peering=command), receipt
+    )
     return Reply(headers=warning_header(texts, "see weft doctor"))
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.protocol.machines import SIDECAR_SUFFIX
+from weft.protocol.peers import split_qualified
 
 from ..columns import SERIAL, Layout
 from ..command import Stamp, handles, new_command
@@ -129,6 +130,12 @@ def all_holders(state: State) -> dict[str, Login | None]:
         for row in rows:
             found[row.accessor_id] = row.login or found.get(row.accessor_id)
     return found
+
+
+def obtained_by_peer(state: State, peer: str) -> dict[str, list[str]]:
+    """Maps each token of a peer that has obtained something here to its `obtained_by_token`."""
+    accessors = (accessor for accessor in all_holders(state) if split_qualified(accessor)[1] == peer)
+    return {accessor: names for accessor in accessors if (names := obtained_by_token(state, accessor))}
 
 
 def orphaned_logins(state: State) -> dict[str, Login]:

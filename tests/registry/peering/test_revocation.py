@@ -19,6 +19,7 @@ from tests.support.control_plane.acl_registry import MANAGEMENT
 from tests.support.control_plane.peering import accept, imported, invite, join
 from tests.support.identity.tokens import public_pem, token
 from tests.support.processes import free_port
+from tests.support.refusals import id_in
 from tests.support.waiting import until
 from weft.api_client import cluster_store
 from weft.api_client.client import ApiClient
@@ -99,7 +100,7 @@ async def test_one_command_ends_tokens_credentials_and_sessions_in_all_clusters(
     monkeypatch.setattr(
         ApiClient, "call", lambda *it, **more: answers.append(call(*it, **more)) or answers[-1]
     )
-    ended, left = await revoke("--subject ada --cluster west,east", 1)
+    ended, left = await revoke("--subject ada --cluster west,east", 0)
     assert list(left) == ["login east"]
     assert [(it["Deleted"], it["Blocked"]) for it in ended.values()] == [([], []), ([ada["AccessorID"]], [])]
     for api in pair.home, pair.peer:
@@ -260,12 +261,45 @@ async def test_what_was_made_without_a_maker_is_named_as_unrecorded(pair, ada, r
     assert "(sessions: 1, tokens: 1)" in left["unrecorded east"]
 
 
+@pytest.mark.invariant("revocation")
+@pytest.mark.parametrize("command", ["acl peer reject east", "peering delete east"])
+@pytest.mark.parametrize("by_id", [True, False])
+async def test_end_of_sharing_names_the_credentials_of_shared_tokens_and_ends_them(
+    pair, ada, weft, command, by_id
+):
+    refused = await weft(pair.peer, command, 1)
+    assert "this ends dc1/n/web" in refused and await writes(pair.peer, ada)
+    flags = f"--accept {id_in(refused)}" if by_id else "--revoke-credentials"
+    assert "keep working" not in await weft(pair.peer, f"{command} {flags}")
+    assert not state(pair.peer)[CREDENTIALS] and not await writes(pair.peer, ada)
+    assert state(pair.home)[CREDENTIALS]
+
+
+@pytest.mark.parametrize("path", ["acl/import/east", "peering/east"])
+async def test_end_of_sharing_over_http_revokes_credentials_without_a_refusal(pair, ada, path):
+    await pair.peer.told("DELETE", f"/v1/{path}")
+    assert not state(pair.peer)[CREDENTIALS]
+
+
+async def test_refusal_hides_the_instances_from_a_token_that_only_manages_peerings(pair, ada):
+    secret = await pair.peer.secret('peering = "write"')
+    status, text = await pair.peer.call("DELETE", "/v1/peering/east?effect", None, secret)
+    assert status == 409 and "web" not in text
+
+
+async def test_narrowed_rule_ends_a_shared_login_at_the_peer_before_the_command_succeeds(pair, ada, weft):
+    (rule,) = await acl(pair.home, "binding-rules", method="GET")
+    said = await weft(pair.home, f"acl binding-rule update {rule['ID']} --bind-name other")
+    assert "Confirmed by west" in said and not await writes(pair.peer, ada)
+
+
 async def test_credential_of_a_shared_token_is_shown_and_ended_after_the_peering(pair, ada, revoke, weft):
     accessor = ada["AccessorID"]
     said = await weft(pair.home, f"acl token delete {accessor} --keep-credentials")
     assert "credentials obtained in west" in said and "sessions that keep their locks: 1" in said
-    assert "keep working: dc1/n/web" in await weft(pair.peer, "acl peer reject east")
-    assert (await weft(pair.peer, "peering delete east")).count("keep working: dc1/n/web") == 1
+    assert "keep working: dc1/n/web" in await weft(pair.peer, "acl peer reject east --keep-credentials")
+    said = await weft(pair.peer, "peering delete east --keep-credentials")
+    assert said.count("keep working: dc1/n/web") == 1
     assert f"weft acl token delete {accessor}@east --everything" in await weft(pair.peer, "doctor", None)
     await until(lambda: not established_peer(state(pair.home), "west"))
     ended, _ = await revoke(f"{accessor} --cluster east,west", 0)

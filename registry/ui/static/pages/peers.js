@@ -2,7 +2,7 @@
 
 import { get, path, send } from "../lib/api.js";
 import { announce, write } from "../lib/confirmations.js";
-import { confirm, dialog } from "../lib/dialog.js";
+import { dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
 import { field } from "../lib/form.js";
 import { duration, messageOf, millis } from "../lib/format.js";
@@ -153,15 +153,15 @@ function accept(page) {
 
 /** @type {(page: Page, name: string, cas: number) => Promise<boolean>} */
 function remove(page, name, cas) {
-  return confirm(
+  return dialog(
     `Delete the peering ${name}`,
-    `All calls to and from ${name} fail. A new peering needs a new token.`,
     "Delete",
-    async () => {
-      const written = await write("DELETE", path`peering/${name}`, { query: { cas } });
-      announce(`Deleted the peering ${name}`, written);
+    async (_values, override) => {
+      const sent = write("DELETE", path`peering/${name}`, { query: { cas, ...override } });
+      announce(`Deleted the peering ${name}`, await sent.catch(offerOverride("Delete anyway")));
       await page.refresh();
     },
+    h("p", {}, `All calls to and from ${name} fail. A new peering needs a new token.`),
   );
 }
 
