@@ -217,6 +217,10 @@ class Aggregator:
         """When all sidecars had found this leader."""
         return max(self._started_s, min(self._reconnected_s, self.complete_since_s))
 
+    def is_awaiting_proxies(self) -> bool:
+        """Whether this server has begun so lately that a healthy proxy may not have found it yet."""
+        return self.now() < self.reconnected_s
+
     @property
     def window(self) -> Window[Edge]:
         return self.store.window

@@ -296,6 +296,9 @@ class ProxyStatus(TypedDict):
 class Proxies(TypedDict):
     Proxies: list[ProxyStatus]
     Silent: Annotated[list[str], "The servers that did not answer."]
+    Returning: NotRequired[
+        Annotated[bool, "The server has just started or begun to lead, so an absent proxy may be on its way."]
+    ]
 
 
 class GatewayAddress(TypedDict):

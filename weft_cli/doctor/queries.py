@@ -19,7 +19,7 @@ from ..client.holdings import Holder, fetch_holdings
 from ..client.services_token import fetch_services_tokens
 from . import calls, certificates, credentials, dead_ends, peers, troubles
 from . import checks as mesh
-from .finding import Finding, is_consequence, limit_findings, unchecked
+from .finding import Finding, format_names, is_consequence, limit_findings, note, unchecked
 from .remedies import Remedies
 
 if TYPE_CHECKING:
@@ -29,6 +29,7 @@ QUERY_TIMEOUT_S = 5.0
 TOTAL_TIMEOUT_S = 15.0
 TIMEOUT_MIN_S = 0.1
 SYNC_S = 1.0  # an agent has sent a new registration to the servers by then
+RETURN_S = 10.0  # the longest back-off of a proxy
 FORBIDDEN = 403
 NOT_FOUND = 404
 UNKNOWN_QUERY = (400, 404, 405)  # how the previous release refuses a parameter, a path or a method
@@ -168,14 +169,26 @@ def _check_services_tokens(api: ApiClient, remedies: Remedies) -> Iterator[Findi
 def _find_unknown_instances(client: QueryClient, node: str, services: Collection[str]) -> list[str]:
     """Returns those of an agent's `services` that the catalog lacks, though they had time to arrive."""
     missing = sorted(services)
-    for pause_s in (0, SYNC_S) if missing else ():
+    if not missing:
+        return []
+    for pause_s in 0, SYNC_S:
         time.sleep(pause_s)
         known: NodeServices | None = client.get(f"/v1/catalog/node/{node}", "this node", consistent="")
         missing = [name for name in missing if known and name not in known["Services"]]
         if not missing:
             return []
-    remaining = client.get("/v1/agent/services", "services") if missing else None
+    remaining = client.get("/v1/agent/services", "services")
     return [name for name in missing if name in (remaining or ())]
+
+
+def _await_proxies(client: QueryClient) -> Proxies | None:
+    """Lists the proxies, once they have had the time to return after an outage of the servers."""
+    ends = time.monotonic() + RETURN_S
+    while True:
+        proxies: Proxies | None = client.get("/v1/mesh/proxies", "sidecars", unread="true")
+        if not (proxies and proxies.get("Returning")) or time.monotonic() >= ends:
+            return proxies
+        time.sleep(SYNC_S)
 
 
 def _check_services(
@@ -186,9 +199,12 @@ def _check_services(
     reports: Sequence[troubles.Report],
     unrouted: set[str],
 ) -> Iterator[Finding]:
+    proxies = _await_proxies(client)
     checks: list[HealthCheck] | None = client.get("/v1/health/state/critical", "checks")
-    proxies: Proxies | None = client.get("/v1/mesh/proxies", "sidecars", unread="true")
     rows = proxies["Proxies"] if proxies else []
+    if off := [member["Name"] for member in members if "shut_down" in member.get("Tags", {})]:
+        yield note(f"shut down in order, without instances: {format_names(off)}")
+        checks = checks and [row for row in checks if row["Node"] not in off]
     unexplained = [row for row in checks or () if row["Node"] not in explained]
     silent = mesh.check_lost_nodes(unexplained, members, remedies, rows)
     causes = (finding for finding in silent if not is_consequence(finding, explained))

@@ -4,6 +4,7 @@ from weft.answers import traffic as answers
 from weft.kernel.pacing import collect_in_slices
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.mesh.v1.mesh_pb2 import DataPlane
+from weft.protocol.machines import SIDECAR_SUFFIX
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
@@ -88,7 +89,21 @@ async def list_all(call: Call) -> Reply:
         ports = await collect_in_slices(_unread_ports(compiler, view, proxy) for proxy in judged)
         for row, names in zip(judged, ports, strict=True):
             row["UnreadPorts"] = names
-    return call.json(answers.Proxies(Proxies=proxies, Silent=[_redact_server(may, name) for name in silent]))
+    answer = answers.Proxies(Proxies=proxies, Silent=[_redact_server(may, name) for name in silent])
+    if _may_be_returning(call, [row["Instance"] for row in proxies if row["State"] == ABSENT]):
+        answer["Returning"] = True
+    return call.json(answer)
+
+
+def _may_be_returning(call: Call, absent: list[str]) -> bool:
+    """Whether one of these instances had its credential before this server's recent start."""
+    aggregator = call.parts.server.aggregator
+    if not aggregator.is_awaiting_proxies():
+        return False
+    start_ms = call.parts.writer.now_ms() - (aggregator.now() - aggregator.collecting_since_s) * 1000
+    credentials = call.parts.log.view()[CREDENTIALS]
+    found = (credentials.get((key + suffix,)) for key in absent for suffix in ("", SIDECAR_SUFFIX))
+    return any(credential and credential.minted_ms < start_ms for credential in found)
 
 
 def _unread_ports(compiler: ProxyCompiler, state: State, row: answers.ProxyStatus) -> list[str]:

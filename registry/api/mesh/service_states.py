@@ -17,6 +17,7 @@ from ...catalog.tables.services import split_instance_key
 from ...measurements.flows import Callers, Flow, Pair, Steps, merge_figures
 from ...measurements.reporter import is_in_mesh
 from ...measurements.verdict import Health, explain_health, failure_level, was_denied
+from ...mesh.absence import has_failed
 from ...mesh.gateways.egress_links import find_egress_link
 from ...rollouts.judge.culprits import does_worse, failing_operations
 from ..http import can_read
@@ -225,6 +226,8 @@ def _state_by_checks(view: TrafficView, name: str, answering: Container[tuple[st
     if view.is_live and any(entry.status != PASSING for entry in everything):
         takes_calls = count_unchecked(everything) or any(entry.status != CRITICAL for entry in everything)
         health = Health.DEGRADED if takes_calls else Health.DOWN
+        if not takes_calls and view.is_awaiting_proxies:  # their reports may show that an instance answers
+            health = Health.DOWN if all(has_failed(entry.checks) for entry in everything) else Health.UNKNOWN
     passing = sum(entry.status == PASSING for entry in entries)
     hides_instances = len(entries) < len(everything)
     unchecked = count_unchecked(entries)

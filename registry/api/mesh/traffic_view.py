@@ -64,6 +64,7 @@ class TrafficView:
         self._wanted_s = wanted_s
         self.is_live = at_s is None
         self.is_known = traffic is not None
+        self.is_awaiting_proxies = self._aggregator.is_awaiting_proxies()
         until_s = self._aggregator.now() if at_s is None else at_s
         self.traffic = traffic or Traffic(until_s - wanted_s, until_s, wanted_s, LeftOut())
         span_ms = _unix_ms(call, self.traffic.since_s), _unix_ms(call, self.traffic.until_s)

@@ -11,6 +11,7 @@ from ...catalog.cross_table.registrations import deregister_node
 from ...catalog.state import State
 from ...catalog.tables.members import MEMBERS, Member, has_left
 from ...catalog.tables.nodes import NODES, Node
+from ...catalog.tables.services import SERVICES
 from ...cluster.errors import EngineHasNoMembers
 from ...cluster.servers import NODE_VERSION_META, Members, Server, member_servers, servers_in_catalog
 from ...filter.rows import MEMBER
@@ -188,7 +189,10 @@ def own_member(call: Call) -> AgentMember:
 def _render_agent(call: Call, state: State, row: Member) -> AgentMember:
     node = state[NODES].get((row.node,))
     status = FAILED if row.silent_ms or node is None else ALIVE
-    return _render_client(row.node, node, call.parts.datacenter, status)
+    member = _render_client(row.node, node, call.parts.datacenter, status)
+    if row.has_stopped and not state[SERVICES].has_prefix((row.node,)):
+        member["Tags"]["shut_down"] = "true"  # in order, and no instance is left that depends on it
+    return member
 
 
 def _render_client(name: str, node: Node | None, datacenter: str, status: int) -> AgentMember:

@@ -3,6 +3,7 @@
 import pytest
 
 from registry.agent_join.keepalive import TOKEN_DELETED
+from registry.catalog.cross_table import liveness
 from registry.catalog.tables.members import MEMBERS
 from tests.support.waiting import until
 
@@ -38,3 +39,18 @@ async def test_confirmation_means_that_the_cache_has_dropped_the_token(site):
     (query,) = deleted["Effect"]["Confirm"]
     assert not (await site.server.told("GET", f"/v1/mesh/enforcement?{query}"))["Unconfirmed"]
     assert token["AccessorID"] not in cache.cached_names()
+
+
+@pytest.mark.parametrize(("has_stopped", "has_instance"), [(True, False), (True, True), (False, False)])
+async def test_member_is_shut_down_only_after_an_orderly_stop_without_instances(
+    site, has_stopped, has_instance
+):
+    if has_instance:
+        await site.machine.told("PUT", "/v1/agent/service/register", {"Name": "web"})
+    await site.sync()
+    await site.agents.aclose()
+    await until(lambda: site.state[MEMBERS].get(("vm1",)).silent_ms)
+    report = liveness.silent_report(site.state[MEMBERS].get(("vm1",)), has_stopped=has_stopped)
+    await site.server.client.registry._writer.propose(lambda stamp: liveness.report_agents(stamp, [report]))
+    tags = (await site.server.told("GET", "/v1/agent/members"))[-1]["Tags"]
+    assert ("shut_down" in tags) == (has_stopped and not has_instance)

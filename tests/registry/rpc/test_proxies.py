@@ -1,11 +1,13 @@
 """Who subscribes, and what became of what they were sent: told by `/v1/mesh/proxies`."""
 
 import json
+from pathlib import Path
 from typing import Any
 
 import grpc
 import pytest
 
+from registry.observe.aggregator import RECONNECT_S
 from registry.processes.settings import AclSettings
 from tests.support.control_plane.acl_registry import bootstrap, make
 from tests.support.control_plane.mesh_streams import ORDERS, WEB, Sidecar, code_of, proxy_hello
@@ -140,3 +142,16 @@ async def test_unread_ports_depend_on_protocol(client: Client, protocol: str, un
         await sidecar.call.write(proxy_hello())
         await sidecar.delta()
         assert [it["UnreadPorts"] for it in await proxies(client, "?unread")] == [unread]
+
+
+async def test_absent_proxy_may_be_returning_only_just_after_a_restart(tmp_path: Path) -> None:
+    async def is_returning(client: Client) -> bool:
+        return "Returning" in await client.get("/v1/mesh/proxies")
+
+    async with running_registry(data_dir=tmp_path) as client:
+        await client.credential(WEB)
+        assert not await is_returning(client)
+    async with running_registry(data_dir=tmp_path) as client:
+        assert await is_returning(client)
+        client.registry.aggregator._reconnected_s -= RECONNECT_S
+        assert not await is_returning(client)

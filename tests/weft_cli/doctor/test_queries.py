@@ -1,6 +1,8 @@
 """`weft doctor` asks a registry, changes nothing, and says what it could not see."""
 
+import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,6 +15,7 @@ from tests.weft_cli.figures import QUIET, WELL
 from weft.api_client.client import NO_TOKEN, ROWS_HIDDEN
 from weft.protocol.dev_mesh import DEV_HEADER
 from weft_cli.client import api_options
+from weft_cli.doctor import queries
 from weft_cli.program import run
 
 ROOT = {"Active": True, "NotBefore": "2026-01-01T00:00:00Z", "NotAfter": "2999-01-01T00:00:00Z"}
@@ -87,6 +90,28 @@ def test_healthy_mesh_passes_using_only_get_requests(
     assert len([it for it in found["note"] if it != form]) == 1, "the shared loopback"
     assert {it.partition("?")[0] for it in sound.asked} == {f"GET {path}" for path in SOUND}
     assert len(sound.asked) == len(SOUND)
+
+
+@pytest.mark.parametrize(("tags", "code"), [({"shut_down": "true"}, 0), ({}, 1)])
+def test_machine_that_is_off_is_a_problem_unless_it_was_shut_down_in_order(
+    sound, monkeypatch, capsys, tags, code
+):
+    member = {"Name": "vm2", "Status": 4, "Tags": {"role": "node", **tags}}
+    sound.answers([*SOUND["/v1/agent/members"], member], "/v1/agent/members")
+    sound.answers([{"Node": "vm2", "CheckID": "serfHealth"}], "/v1/health/state/critical")
+    monkeypatch.setenv("WEFT_HTTP_TOKEN", "t")
+    assert run(["doctor"]) == code
+    assert "vm2" in str(levels(capsys)["problem" if code else "note"])
+
+
+def test_proxies_get_the_time_to_return_after_an_outage(sound, monkeypatch, capsys):
+    path = "/v1/mesh/proxies"
+    sound.answers({"Proxies": [PROXY | {"State": "absent"}], "Silent": [], "Returning": True}, path)
+    clock = SimpleNamespace(monotonic=time.monotonic, sleep=lambda _: sound.answers(SOUND[path], path))
+    monkeypatch.setattr(queries, "time", clock)
+    monkeypatch.setenv("WEFT_HTTP_TOKEN", "t")
+    assert run(["doctor"]) == 0
+    assert levels(capsys)["problem"] == []
 
 
 @pytest.mark.parametrize(

@@ -215,6 +215,15 @@ async def test_service_is_down_only_if_all_instances_are_critical(mesh, statuses
     assert (await mesh.get("service/orders"))["State"] == health
 
 
+async def test_service_whose_agent_was_away_is_unknown_until_the_proxies_could_report(mesh):
+    check = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "critical"}
+    row = {"Node": "vm1", "Address": "127.0.0.1", "Service": {"Service": "orders"}, "Check": check}
+    await mesh.client.put("/v1/catalog/register", row)
+    assert (await mesh.get("service/orders"))["State"] == "unknown"
+    await mesh.runs(12)
+    assert (await mesh.get("service/orders"))["State"] == "down"
+
+
 async def caller_states(mesh, source=""):
     return (await mesh.get(f"service/orders?source={source}"))["Instances"][0]["CallerStates"]
 
