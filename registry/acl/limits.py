@@ -21,6 +21,9 @@ TOKEN_TTL_MS_MAX = 24 * 60 * 60 * 1000
 LOGIN_TTL_MS_DEFAULT = 8 * 60 * 60 * 1000
 """A working day, so that a person signs in once a day."""
 
+LOGIN_CLAIMS_BYTES_MAX = 8 * 1024
+"""The claims that a login's token keeps, as JSON. The 200 groups that Entra ID sends at most fit."""
+
 CONFIG_BYTES_MAX = 64 * 1024
 """The size limit of an auth method's configuration, which holds only a few keys and claim mappings."""
 

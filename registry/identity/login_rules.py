@@ -7,6 +7,7 @@ and never "none". The configuration uses the names of Consul's auth method "jwt"
 import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import Any
 
 import orjson
@@ -39,7 +40,7 @@ from ..errors import InvalidCommand
 from ..filter.errors import InvalidFilter, StrayCharacter
 from ..filter.expression import comparisons, compile_filter
 from ..filter.fields import IN
-from .login_selectors import CLAIMS, compile_selector
+from .login_selectors import CLAIMS, SELECTORS_CACHED_MAX, compile_selector
 from .resolve import policy_texts
 
 TOKEN_BYTES_MAX = 64 * 1024  # a token has 1-2 KiB, and about 50 bytes more for each group
@@ -420,14 +421,19 @@ def names_of_claims(config: JwtConfig, claims: Collection[str]) -> set[str]:
 
 def names_read(rule: BindingRule) -> set[str]:
     """Returns the names, such as `list.groups`, that the rule's selector or bind name reads."""
-    selected = (  # `name in value` reads a name too
-        (*comparison.selector, comparison.value) if comparison.operation == IN else comparison.selector
-        for comparison in comparisons(rule.selector)
-    )
     inserted = (
         name for text in (rule.bind_name, *rule.bind_vars.values()) for name in _PLACEHOLDER.findall(text)
     )
-    return {".".join(path[:2]) for path in selected if len(path) > 1}.union(_qualified_names(inserted, ()))
+    return {*_names_selected(rule.selector), *_qualified_names(inserted, ())}
+
+
+@lru_cache(SELECTORS_CACHED_MAX)
+def _names_selected(selector: str) -> frozenset[str]:
+    paths = (  # `name in value` reads a name too
+        (*comparison.selector, comparison.value) if comparison.operation == IN else comparison.selector
+        for comparison in comparisons(selector)
+    )
+    return frozenset(".".join(path[:2]) for path in paths if len(path) > 1)
 
 
 def unmapped_names(rule: BindingRule, config: JwtConfig) -> set[str]:
@@ -470,17 +476,23 @@ def _require_denials(rules: Collection[BindingRule], bearer: Bearer, state: Stat
 
     Such a login would otherwise get more rights than one whose claim is empty.
     """
+    if not bearer.missing:
+        return
     as_empty = replace(bearer, missing=frozenset())
-    for rule in matching_rules(rules, as_empty) if bearer.missing else ():
+    for rule in matching_rules(rules, as_empty):
         if rule.bind_type not in ("policy", "role") or matching_rules([rule], bearer):
             continue
         grants = rule_grants([rule], as_empty, state, datacenter)
-        if grants and any(map(_has_deny, policy_texts(state, grants, datacenter))):
+        if grants and has_deny(state, grants, datacenter):
             names = ", ".join(sorted(names_read(rule) & bearer.missing))
             raise LoginRefused(
                 f"the bearer token has no claim for {names}, by which binding rule {rule.id} denies; "
                 "let the provider send it, or test it with `is empty` in that rule"
             )
+
+
+def has_deny(state: State, grants: Grants, datacenter: str) -> bool:
+    return any(map(_has_deny, policy_texts(state, grants, datacenter)))
 
 
 def _has_deny(policy_text: str) -> bool:

@@ -16,12 +16,12 @@ from ..filter.parse import Comparison, Junction, Negation, Tree, parse
 CLAIMS = struct(value=TEXT_MAP, list=MapOf(TEXTS))
 """What a selector may read."""
 _CLAIMS_AND_MISSING = Struct({**CLAIMS.fields, "missing": TEXTS})
-_SELECTORS_CACHED_MAX = 1024
+SELECTORS_CACHED_MAX = 1024
 
 _Results = set[tuple[bool, bool]]
 
 
-@lru_cache(_SELECTORS_CACHED_MAX)
+@lru_cache(SELECTORS_CACHED_MAX)
 def compile_selector(text: str) -> Callable[[Mapping[str, Any]], bool]:
     """Compiles a valid selector into a test of `value`, `list` and `missing`.
 

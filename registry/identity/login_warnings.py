@@ -1,7 +1,7 @@
 """Sans-IO. Finds auth methods that admit too much, and binding rules that match nobody or grant nothing."""
 
 from collections import Counter
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Collection, Generator, Iterator, Sequence
 
 from weft.protocol.audiences import NAME_AUDIENCES
 
@@ -22,7 +22,9 @@ from .login_rules import (
     unmapped_names,
 )
 from .oidc_config import parse_oidc_config
+from .stale_logins import find_unjudged_logins
 
+TOKENS_NAMED_MAX = 10  # all warnings of a write share one header
 _FINDERS = {"role": role_by_name, "policy": policy_by_name}
 _ADDRESS_CLAIMS = ("email", "emails")
 _VERIFIED_CLAIMS = ("email_verified", "xms_edov")  # Entra ID sends only the second
@@ -38,8 +40,6 @@ def login_warnings(state: State, method: AuthMethod, only: BindingRule | None = 
         return
     if oidc and oidc.declines_pkce and only is None:
         yield "OIDCClientUsePKCE is ignored: Weft always uses PKCE"
-    if config.remote and config.remote.is_plaintext and only is None:
-        yield "JWKSURL is plain HTTP: whoever holds that port on a server's machine can log in; use https://"
     if not method.max_token_ttl_ms and only is None:
         yield "a login's token never expires, even if the provider disables the account; set --max-token-ttl"
     if not (oidc or config.audiences) and only is None:
@@ -85,6 +85,22 @@ def outliving_tokens(state: State) -> Generator[None, None, dict[str, str]]:
         + (f" (more such tokens: {len(others)})" if others else "")
         for method, (first, *others) in accessors.items()
     }
+
+
+def unjudged_warnings(
+    state: State, method: str, rules: Collection[BindingRule]
+) -> Generator[None, None, list[str]]:
+    """Names the logins that a change of these binding rules could not end, because they keep no claims."""
+    accessors = yield from find_unjudged_logins(state, method, rules)
+    if not accessors:
+        return []
+    named = ", ".join(accessors[:TOKENS_NAMED_MAX])
+    if len(accessors) > TOKENS_NAMED_MAX:
+        named += f" and {len(accessors) - TOKENS_NAMED_MAX:,} more"
+    return [
+        f"logins from before 0.7.0 keep their rights, though their binding rule has changed: {named}; "
+        "to end one, run: weft acl token delete ACCESSOR"
+    ]
 
 
 def _count_others(rules: Sequence[BindingRule]) -> str:

@@ -89,7 +89,7 @@ def test_login_grants_permissions_of_binding_rule(site: ServerAndVm) -> None:
         "ClaimMappings": {"team": "team"},
     }
     site.server.write("/root/corp.json", json.dumps(method))
-    rule = "--method corp --bind-type service --bind-name '${value.team}'"
+    rule = "--method corp --bind-type service --bind-name '${value.team}' --selector any"
     site.server.run(f"{AS_OPERATOR}; weft acl auth-method create corp --config corp.json --max-token-ttl 8h")
     site.server.run(f"{AS_OPERATOR}; weft acl binding-rule create {rule}")
     site.vm.write(

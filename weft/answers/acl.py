@@ -89,7 +89,7 @@ class Login(Person):
         Annotated[str, "What an OIDC provider calls the person. Only `Subject` identifies them."]
     ]
     BindingRules: Annotated[
-        list[str], "The ids of the rules that granted the token. It ends with any of them."
+        list[str], "The ids of the rules that granted the token. It ends if one is deleted, or excludes it."
     ]
 
 

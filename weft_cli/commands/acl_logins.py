@@ -33,6 +33,10 @@ from .acl_update import (
 CONFIG_BYTES_MAX = 64 * 1024  # the registry's limit
 _TTL_DEFAULT = "8h"  # the registry's default for the type oidc
 _TTL_HELP = "The lifetime of a login's token. With 0 it never expires, as Nomad needs."
+_ANY = "any"  # it is no valid expression
+_SELECTOR_HELP = (
+    f'The logins that match, such as value.team == "a". With {_ANY}, all accounts of the provider do.'
+)
 _BIND_TYPES = click.Choice(["service", "node", "role", "policy", "templated-policy"])
 _locality_option = click.option(
     "--token-locality",
@@ -293,7 +297,7 @@ def binding_rule() -> None:
     "--selector",
     default="",
     metavar="EXPRESSION",
-    help='Match only some logins, for example value.team == "a".  [default: all logins]',
+    help=f"{_SELECTOR_HELP}  [required]",
 )
 @description_option
 @enforced_option
@@ -307,15 +311,27 @@ def rule_create(
         "AuthMethod": method,
         "BindType": bind_type,
         "BindName": bind_name,
-        "Selector": selector,
+        "Selector": _parse_selector(selector),
         "Description": description,
     }
     rules = list[Json]()
     with suppress(WeftError):  # any error is left to the write
         rules = api.get("/v1/acl/binding-rules", authmethod=method, consistent="")
     stored = next((rule for rule in rules if has_fields(rule, body)), None)
-    row, is_new = create_once(api, "binding-rule", body, stored, is_equal=True)
-    show_write(form, row, f"Created: binding rule {row['ID']}", has_changed=is_new)
+    if stored:
+        repeat(api, "binding-rule", stored["ID"])
+    row = stored or write(api, "PUT", "/v1/acl/binding-rule", body=body)["Result"]
+    show_write(form, row, f"Created: binding rule {row['ID']}", has_changed=not stored)
+
+
+def _parse_selector(text: str) -> str:
+    """Returns the API's selector. An empty text is refused, because an unset shell variable gives one."""
+    if not text.strip():
+        raise click.UsageError(
+            "a rule without a selector matches every account of the provider; "
+            f"pass --selector EXPRESSION, or --selector {_ANY} if you mean that"
+        )
+    return "" if text == _ANY else text
 
 
 @binding_rule.command("list")
@@ -327,7 +343,8 @@ def rule_list(api: ApiClient, form: str, method: str) -> None:
     query = {"authmethod": method} if method else {}
     response: list[BindingRule] = api.call("GET", "/v1/acl/binding-rules", query)
     rows = [
-        (row["AuthMethod"], row["BindType"], row["BindName"], row["Selector"], row["ID"]) for row in response
+        (row["AuthMethod"], row["BindType"], row["BindName"], row["Selector"] or _ANY, row["ID"])
+        for row in response
     ]
     show(form, response, ("Method", "Type", "Name", "Selector", "ID"), rows, "no binding rules")
 
@@ -345,14 +362,19 @@ def rule_read(api: ApiClient, form: str, rule_id: str) -> None:
 @click.argument("rule_id", metavar="ID")
 @click.option("--bind-type", type=_BIND_TYPES, help="The kind of object that --bind-name names.")
 @click.option("--bind-name", metavar="NAME", help="The name to bind. ${value.NAME} inserts a claim.")
-@click.option("--selector", metavar="EXPRESSION", help='Match only some logins; "" matches all.')
+@click.option("--selector", metavar="EXPRESSION", help=_SELECTOR_HELP)
 @new_description
 @enforced_option
 @api_options
 @takes_format
 def rule_update(api: ApiClient, form: str, rule_id: str, **params: str | None) -> None:
-    """Change the given fields of a binding rule, and keep the others. Existing tokens do not change."""
+    """Change the given fields of a binding rule, and keep the others.
+
+    The tokens to which it no longer grants the same end.
+    """
     fields: Json = {name.title().replace("_", ""): value for name, value in params.items()}
+    if params["selector"] is not None:
+        fields["Selector"] = _parse_selector(params["selector"])
     if params["bind_type"] not in (None, "templated-policy"):
         fields["BindVars"] = {}  # only a templated policy takes BindVars
     _show_fields(form, "Binding rule", update(api, "binding-rule", rule_id, fields))

@@ -10,6 +10,7 @@ ARGUMENT = "argument"  # marks a Consul flag whose value Weft takes as a positio
 # flags that are accepted and ignored, because Weft asks for no client certificate
 _NO_EFFECT = ("client-cert", "client-key")
 _TENANTS = ("namespace", "partition", "ns")
+_CONSULS_DEFAULTS = (("format", "pretty"), ("selector", ""))  # Weft spells these otherwise
 _BOOLEANS = dict.fromkeys(("1", "t", "true"), True) | dict.fromkeys(("0", "f", "false"), False)
 
 
@@ -32,6 +33,7 @@ COMMANDS: dict[str, CommandMapping] = {
     # Nomad's guides create their method so, and Nomad never renews a token.
     "acl auth-method create": CommandMapping(renamed=_BY_NAME, ignored=_META, defaults=("--max-token-ttl=",)),
     "acl auth-method delete": CommandMapping(renamed=_BY_NAME),
+    "acl binding-rule create": CommandMapping(ignored=_META, defaults=("--selector=any",)),
     "acl binding-rule delete": CommandMapping(renamed=_BY_ID),
     "acl role create": CommandMapping(renamed=_BY_NAME | {"policy-name": "policy"}, ignored=_META),
     "acl token create": CommandMapping(
@@ -41,9 +43,7 @@ COMMANDS: dict[str, CommandMapping] = {
     "acl token delete": CommandMapping(renamed=_BY_ID, defaults=("--revoke-credentials",)),
     "acl token read": CommandMapping(renamed=_BY_ID, ignored=("self", "meta")),
     "connect envoy": CommandMapping(ignored=("omit-deprecated-tags", "enable-config-gen-logging")),
-    **dict.fromkeys(
-        ("acl binding-rule create", "acl policy create", "acl policy read"), CommandMapping(ignored=_META)
-    ),
+    **dict.fromkeys(("acl policy create", "acl policy read"), CommandMapping(ignored=_META)),
     **{
         f"acl {kind} list": CommandMapping(ignored=_META)
         for kind in ("auth-method", "binding-rule", "policy", "role", "token")
@@ -131,7 +131,7 @@ def translate_arguments(
             address = value or ""
         elif flag == "datacenter":
             datacenter = value or ""
-        elif flag == "format" and value == "pretty":
+        elif (flag, value) in _CONSULS_DEFAULTS:
             continue
         elif f"--{flag}" in switches:
             options.append(f"--{flag}" if value is None else f"--{flag}={value}")

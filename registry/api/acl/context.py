@@ -1,6 +1,7 @@
 """Helpers that the handlers of `/v1/acl/*` share."""
 
 import time
+from collections.abc import Sequence
 from functools import partial
 
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -11,6 +12,7 @@ from ...catalog.apply import dry_run
 from ...catalog.command import Builder
 from ...catalog.cross_table.acl import ACL_TABLES, AclRow, delete_acl, kind_of, set_acl
 from ...catalog.state import State
+from ...catalog.tables.acl_binding_rules import BindingRule
 from ...catalog.tables.acl_policies import Policy
 from ...catalog.tables.acl_roles import Role
 from ...catalog.tables.acl_tokens import Token
@@ -46,11 +48,14 @@ def not_found_error(kind: str) -> NotFound:
     return NotFound(f"Requested {kind} does not exist: ACL not found")
 
 
-async def store(call: Call, row: AclRow, mode: Mode) -> None:
-    """Writes the object. With `?cas=`, it raises Changed unless that is the object's ModifyIndex."""
+async def store(call: Call, row: AclRow, mode: Mode, stale_logins: Sequence[str] = ()) -> None:
+    """Writes the object. With `?cas=`, it raises Changed unless that is the object's ModifyIndex.
+
+    The tokens whose accessors are in `stale_logins` end in the same step.
+    """
     kind = kind_of(row)
     keep_unchanged(call, kind, *ACL_TABLES[kind].key(row))
-    build = partial(set_acl, rows=[row], mode=mode)
+    build = partial(set_acl, rows=[row], mode=mode, stale_logins=stale_logins)
     if isinstance(row, Token) and mode is Mode.CREATE:
         if (kind, row.accessor_id) not in latest_state(call)[RECEIPTS]:  # else an agent may have its namesake
             call.parts.server.leases.tokens.on_creation(row.accessor_id, time.monotonic())
@@ -60,6 +65,11 @@ async def store(call: Call, row: AclRow, mode: Mode) -> None:
     was_updated = old is not None and old.indexes.modify != old.indexes.create
     unrecorded = Loss(tokens=frozenset([ANY]), at_index=old.indexes.modify) if old and was_updated else None
     await _propose_keeping_manager(call, build, _receipt(row), unrecorded)
+
+
+async def end_logins(call: Call, rule: BindingRule, accessors: Sequence[str]) -> None:
+    """Ends further tokens that a binding rule excludes, after the request has stored it."""
+    await review.propose(call, partial(set_acl, rows=[], stale_logins=accessors), _receipt(rule))
 
 
 async def remove(call: Call, **named: str) -> None:

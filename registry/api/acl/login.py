@@ -12,13 +12,14 @@ from weft.protocol.peers import split_qualified
 from ...acl.access import Access
 from ...catalog.acl_rules import Mode
 from ...catalog.cross_table.acl import delete_acl, set_acl
-from ...catalog.state import State
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS, OIDC, AuthMethod
-from ...catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
+from ...catalog.tables.acl_binding_rules import BINDING_RULES, method_rules
 from ...catalog.tables.acl_tokens import Login, Token, get_token
 from ...catalog.tables.used_sign_ins import UsedSignIn
+from ...catalog.upgrade_gate import is_upgraded
 from ...identity import login_rules
 from ...identity.errors import TokenUnknown
+from ...identity.login_claims import claims_to_keep, seal_claims
 from ...identity.login_rules import Bearer, JwtConfig, LoginRefused, NotSigned
 from ...replica.attempts import rely_on, run_attempts
 from ..http.declare import Routes
@@ -78,10 +79,6 @@ def find_method(call: Call, name: str) -> AuthMethod:
     return method
 
 
-def method_rules(state: State, method: AuthMethod) -> list[BindingRule]:
-    return [rule for rule in state[BINDING_RULES].values() if rule.auth_method == method.name]
-
-
 async def create_token(
     call: Call,
     method: AuthMethod,
@@ -137,6 +134,9 @@ async def _store_token(
         login=Login(bearer.issuer, bearer.subject, tuple(rule.id for rule in granting)),
         login_name=bearer.name,
     )
+    if is_upgraded(state):  # 0.6.0 lacks the field
+        sealed = seal_claims(claims_to_keep(bearer, config), secret, call.parts.entropy(NONCE_BYTES))
+        row = replace(row, sealed_claims=sealed)
     await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], Mode.CREATE, sign_in=sign_in))
     written = get_token(latest_state(call), accessor)
     if written is None:  # deleted concurrently

@@ -1,6 +1,7 @@
 """`/v1/acl/auth-method*` and `/v1/acl/binding-rule*`."""
 
 from dataclasses import replace
+from itertools import batched
 from typing import Annotated
 
 from weft.answers import acl as answers
@@ -11,7 +12,9 @@ from ...catalog.tables.acl_auth_methods import AUTH_METHODS, OIDC, AuthMethod
 from ...catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
 from ...identity.client_secrets import has_same_secret
 from ...identity.login_fields import check_audiences, check_bind_vars, check_claim_names, with_default_ttl
-from ...identity.login_warnings import login_warnings
+from ...identity.login_warnings import login_warnings, unjudged_warnings
+from ...identity.stale_logins import find_stale_logins
+from ...observe.traffic import compute_in_slices
 from ..http.declare import Routes
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
@@ -23,8 +26,10 @@ from ..review import review_of, reviewed
 from . import bodies, views
 from .blocking import blocking
 from .common_parameters import AUTH_METHOD, EDITS, ID, NAME
-from .context import latest_state, not_found_error, remove, require_acls, store
+from .context import end_logins, latest_state, not_found_error, remove, require_acls, store
 from .warnings import add_warnings, method_peers, rule_peers, warns_of
+
+LOGINS_PER_COMMAND_MAX = 2000  # that end; such a command applies in about 50 ms
 
 ROUTES = Routes("acl", before=require_acls)
 _Methods = Annotated[list[answers.AuthMethod], "Without their `Config`."]
@@ -126,9 +131,12 @@ async def list_rules(call: Call) -> Reply:
     return call.json([views.render_binding_rule(row) for row in rows])
 
 
-@ROUTES.add("PUT /v1/acl/binding-rule", ACL_WRITE, answers.BindingRule, WARNS)
+@ROUTES.add("PUT /v1/acl/binding-rule", ACL_WRITE, answers.BindingRule, WARNS, reviewed)
 async def create_rule(call: Call, body: bodies.BindingRuleBody) -> Reply:
-    """Create a binding rule."""
+    """Create a binding rule.
+
+    If it binds a policy with a `deny`, the tokens that it matches end, as if they had expired.
+    """
     row = bodies.to_binding_rule(body)
     if row.id:
         raise BadRequest("Cannot specify the ID when creating a new binding rule")
@@ -143,7 +151,10 @@ async def read_rule(call: Call) -> Reply:
 
 @ROUTES.add("PUT /v1/acl/binding-rule/{id}", ACL_WRITE, answers.BindingRule, ID, *EDITS, WARNS)
 async def update_rule(call: Call, body: bodies.BindingRuleBody) -> Reply:
-    """Update a binding rule."""
+    """Update a binding rule.
+
+    The tokens to which it no longer grants the same end, as if they had expired.
+    """
     rule_id = call.require_name("Missing binding rule ID")
     row = bodies.to_binding_rule(body)
     if row.id not in ("", rule_id):
@@ -178,9 +189,22 @@ def _rule_reply(call: Call, rule_id: str) -> Reply:
 
 
 async def _set_rule(call: Call, row: BindingRule, mode: Mode) -> Reply:
-    require_acls(call).check_rule(row)
-    check_bind_vars(row, latest_state(call)[BINDING_RULES].get((row.id,)))
-    await store(call, row, mode)
+    acl = require_acls(call)
+    before = latest_state(call)
+    old = before[BINDING_RULES].get((row.id,))
+    acl.check_rule(row)
+    check_bind_vars(row, old)
+    box = acl.secret_box(before)
+    stale = await compute_in_slices(find_stale_logins(before, row, old, box))
+    await store(call, row, mode, stale[:LOGINS_PER_COMMAND_MAX])
     reply = _rule_reply(call, row.id)
-    method = latest_state(call)[AUTH_METHODS].get((row.auth_method,))
-    return add_warnings(reply, login_warnings(latest_state(call), method, row) if method else ())
+    state = latest_state(call)
+    newer = await compute_in_slices(find_stale_logins(state, row, old, box, after_index=before.index))
+    for accessors in batched([*stale[LOGINS_PER_COMMAND_MAX:], *newer], LOGINS_PER_COMMAND_MAX, strict=False):
+        await end_logins(call, row, accessors)
+    method = state[AUTH_METHODS].get((row.auth_method,))
+    stored = state[BINDING_RULES].get((row.id,))
+    if method is None or stored is None:  # deleted concurrently
+        return reply
+    unjudged = await compute_in_slices(unjudged_warnings(state, method.name, [stored]))
+    return add_warnings(reply, (*unjudged, *login_warnings(state, method, stored)))

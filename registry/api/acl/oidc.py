@@ -13,6 +13,7 @@ from weft.answers import acl as answers
 from weft.answers.marks import NEEDED
 
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS, OIDC, AuthMethod
+from ...catalog.tables.acl_binding_rules import method_rules
 from ...catalog.tables.acl_tokens import Token
 from ...catalog.tables.used_sign_ins import is_used
 from ...errors import Conflict, InvalidCommand
@@ -36,7 +37,7 @@ from ..http.respond import Reply
 from ..http.route import sign_in_step
 from . import views
 from .context import latest_state, require_acls
-from .login import Meta, create_token, describe, find_method, method_rules, verify_claims
+from .login import Meta, create_token, describe, find_method, verify_claims
 
 log = structlog.get_logger(__name__)
 

@@ -44,6 +44,7 @@ from ...errors import Conflict
 from ...identity.authenticator import Authenticator
 from ...identity.errors import TokenUnknown
 from ...identity.holdings import unrecorded_leaves
+from ...identity.login_claims import open_claims, seal_claims
 from ...liveness.cached_tokens import machine_token_name
 from ...replica.attempts import rely_on
 from .. import review
@@ -59,7 +60,7 @@ from ..http.tenancy import Tenancy
 from ..ids import generate_id
 from . import bodies, imported, views
 from .blocking import blocking
-from .common_parameters import ACCESSOR, AUTH_METHOD, EDITS, IMPORTED, POLICY
+from .common_parameters import ACCESSOR, AUTH_METHOD, CREDENTIALS, EDITS, IMPORTED, POLICY
 from .context import (
     client_secret,
     has_configured_token,
@@ -82,15 +83,6 @@ _RULE = parameters.text("bindingrule", "Only tokens from the binding rule with t
 _ENDED = parameters.boolean("ended", "Also list the ended tokens of logins whose credentials still work.")
 _FILTERS = (POLICY, _ROLE, AUTH_METHOD, _SERVICE, _SUBJECT, _RULE, IMPORTED, _ENDED)
 _EXPANDED = parameters.flag("expanded", "Add the token's policies and roles in full.")
-_CREDENTIALS = parameters.choice(
-    "credentials",
-    "What else ends, even if the token has ended already. `held`, the default: its certificates, and those "
-    "of its instances that hold a credential. `revoke`: also its other instances. `keep`: nothing. "
-    "With `effect`, the default is `revoke`, but needs `accept` if that ends anything.",
-    "held",
-    "revoke",
-    "keep",
-)
 _OBTAINED = tuple(
     map(Header, ("X-Weft-Credentials", "X-Weft-Credential-Holders", "X-Weft-Unlinked-Credentials"))
 )
@@ -307,6 +299,9 @@ async def clone(call: Call, body: Annotated[CloneRequest, MAY_BE_EMPTY]) -> Repl
     description = body["Description"] or f"Clone of: {old.description}"[:256]
     row = replace(old, accessor_id=generate_id(call), description=description)
     row, secret = _encrypt_secret(call, row, "")
+    if old.sealed_claims:
+        claims = open_claims(old.sealed_claims, _decrypt_secret(call, old))
+        row = replace(row, sealed_claims=seal_claims(claims, secret, call.parts.entropy(NONCE_BYTES)))
     await store(call, row, Mode.CREATE)
     return call.json(_render_token(call, row.accessor_id, secret))
 
@@ -317,7 +312,7 @@ async def clone(call: Call, body: Annotated[CloneRequest, MAY_BE_EMPTY]) -> Repl
     bool,
     ACCESSOR,
     *EDITS,
-    _CREDENTIALS,
+    CREDENTIALS,
     review.ACCEPT,
     *_OBTAINED,
     warns_of(token_peers),
@@ -333,8 +328,8 @@ async def delete(call: Call) -> Reply:
         raise BadRequest("Delete operation not permitted on the anonymous token")
     reject_if_configured(call, accessor)
     state = latest_state(call)
-    ending = _CREDENTIALS.of(call.query)
-    if review.review_of(call).is_asked and not (_CREDENTIALS.is_in(call.query) and ending == "revoke"):
+    ending = CREDENTIALS.of(call.query)
+    if review.review_of(call).is_asked and not (CREDENTIALS.is_in(call.query) and ending == "revoke"):
         ending = "keep" if ending == "keep" else "revoke"
         _refuse_unnamed_ends(call, accessor, [] if ending == "keep" else obtained_by_token(state, accessor))
     revokes = ending != "keep"

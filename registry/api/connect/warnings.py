@@ -11,6 +11,7 @@ from weft.protocol.warning_header import warning_header
 from ...acl.access import Access
 from ...catalog.state import State
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS
+from ...catalog.tables.acl_binding_rules import method_rules
 from ...catalog.tables.config_entries import CONFIG_ENTRIES
 from ...catalog.tables.intentions import WILDCARD
 from ...changes import warnings
@@ -22,7 +23,7 @@ from ...config_entries.service_intentions import INTENTION_KINDS, ServiceIntenti
 from ...config_entries.shadows import find_shadowed_rules
 from ...discovery_chain.chain import EntryKey
 from ...errors import NotFound
-from ...identity.login_warnings import login_warnings, outliving_tokens
+from ...identity.login_warnings import login_warnings, outliving_tokens, unjudged_warnings
 from ...intentions.entry import list_entries
 from ...measurements.flows import Steps
 from ...mesh.compile import ProxyCompiler, Settings
@@ -130,7 +131,9 @@ def _find_login_warnings(state: State, failures: dict[str, str]) -> Steps[list[a
     ]
     for method in state[AUTH_METHODS].values():
         key = "auth-method", method.name
-        rows += (warnings.PlanWarning(key, "", text).document for text in login_warnings(state, method))
+        unjudged = yield from unjudged_warnings(state, method.name, method_rules(state, method))
+        texts = (*login_warnings(state, method), *unjudged)
+        rows += (warnings.PlanWarning(key, "", text).document for text in texts)
         yield
     for name, text in (yield from outliving_tokens(state)).items():
         rows.append(warnings.PlanWarning(("auth-method", name), "", text).document)

@@ -79,11 +79,16 @@ def set_acl(
     mode: Mode = Mode.ANY,
     expected_index: int | None = None,
     sign_in: UsedSignIn | None = None,
+    stale_logins: Iterable[str] = (),
 ) -> Command:
-    """Creates or replaces rows atomically. Fails with Conflict or NotFound if a row violates the mode."""
+    """Creates or replaces rows atomically. Fails with Conflict or NotFound if a row violates the mode.
+
+    The tokens whose accessors are in `stale_logins` end with that, as if they had expired.
+    """
     command = new_command(stamp)
     body = command.set_acl
     body.mode = mode.value
+    body.stale_logins.extend(stale_logins)
     for row in rows:
         match row:
             case Token():
@@ -172,6 +177,8 @@ def _apply_set_acl(draft: Draft, command: acl_pb2.SetAcl) -> str:
         put_by_mode(draft, BINDING_RULES, rule, command.mode)
     for token in map(token_from_pb, command.tokens):
         put_token(draft, token, command.mode)
+    for accessor_id in command.stale_logins:
+        draft.delete_key(TOKENS, accessor_id)
     _check_sizes(draft.state)
     draft.touched.add(WATCH_ACL)  # even a command without rows wakes the ACL readers
     return ""

@@ -9,10 +9,10 @@ from ..tables.acl_tokens import TOKENS, Token
 
 def tokens_of_rule(state: State, rule: BindingRule) -> list[Token]:
     tokens = (token for token in state[TOKENS].values() if token.auth_method == rule.auth_method)
-    return [token for token in tokens if _is_granted_by(token, rule)]
+    return [token for token in tokens if is_granted_by(token, rule)]
 
 
-def _is_granted_by(token: Token, rule: BindingRule) -> bool:
+def is_granted_by(token: Token, rule: BindingRule) -> bool:
     """A token of an early release records no rules, so each rule that existed then may have granted it."""
     if token.login:
         return rule.id in token.login.binding_rules

@@ -13,6 +13,7 @@ from ..columns import Layout
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
+from ..state import State
 from ..table import Table
 from .acl_auth_methods import AUTH_METHODS, AuthMethod
 
@@ -38,10 +39,13 @@ BINDING_RULES = Table(
 )
 
 
+def method_rules(state: State, method: AuthMethod) -> list[BindingRule]:
+    return [rule for rule in state[BINDING_RULES].values() if rule.auth_method == method.name]
+
+
 @on_delete(AUTH_METHODS)
 def _delete_with_method(draft: Draft, method: AuthMethod) -> None:
-    rows = draft.state[BINDING_RULES].values()
-    draft.delete(BINDING_RULES, *(row for row in rows if row.auth_method == method.name))
+    draft.delete(BINDING_RULES, *method_rules(draft.state, method))
 
 
 def validate_binding_rule(row: BindingRule) -> None:

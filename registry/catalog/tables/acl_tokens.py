@@ -55,6 +55,7 @@ class Token:
     login: Login | None = None
     expires_zone_s: int = 0  # Terraform replaces a token whose expiry reads back in another zone
     login_name: str = ""  # only shown: unlike the subject, a name may change, or pass to another person
+    sealed_claims: bytes = b""  # of the login; empty if 0.6.0 or an earlier release has made the token
     indexes: Indexes = NO_INDEXES
 
     @property
@@ -78,7 +79,7 @@ class AclHead(NamedTuple):
 
 ACL_HEAD = Single(Layout("acl_head", AclHead), place=26, default=AclHead(bootstrap_index=0))
 TOKENS = Table(
-    Layout("acl_token", Token, unshared=("accessor_id", "secret")),
+    Layout("acl_token", Token, unshared=("accessor_id", "secret"), weigh=lambda row: len(row.sealed_claims)),
     place=27,
     key=("accessor_id",),
     watches=acl_watch_keys,
@@ -129,7 +130,8 @@ def _check_immutable_fields(row: Token, old: Token) -> dict[str, Any]:
         raise InvalidCommand("ExpirationTime: cannot be changed; make another token")
     if row.auth_method != old.auth_method:
         raise InvalidCommand("AuthMethod: cannot be changed")
-    return {name: getattr(old, name) for name in ("secret", "login", "login_name", "expires_zone_s")}
+    kept = "secret", "login", "login_name", "sealed_claims", "expires_zone_s"
+    return {name: getattr(old, name) for name in kept}
 
 
 def bootstrap_acl(stamp: Stamp, token: Token, reset_index: int = 0) -> Command:
@@ -236,6 +238,7 @@ def token_to_pb(row: Token) -> acl_pb2.AclToken:
         created_ms=row.created_ms,
         login=login_to_pb(row.login),
         login_name=row.login_name,
+        sealed_claims=row.sealed_claims,
         expires_zone_s=row.expires_zone_s,
         create_index=row.indexes.create,
         modify_index=row.indexes.modify,
@@ -267,6 +270,7 @@ def token_from_pb(row: acl_pb2.AclToken) -> Token:
         created_ms=row.created_ms,
         login=login_from_pb(row),
         login_name=row.login_name,
+        sealed_claims=row.sealed_claims,
         expires_zone_s=row.expires_zone_s,
         indexes=Indexes(row.create_index, row.modify_index),
     )

@@ -104,7 +104,7 @@ def clusters(tmp_path, monkeypatch, capsys):
         for line in (
             "role create developers --policy team",
             "auth-method create corp --config corp.json --token-locality global",
-            "binding-rule create --method corp --bind-type role --bind-name developers",
+            "binding-rule create --method corp --bind-type role --bind-name developers --selector any",
         ):
             made.weft(f"acl {line} --cluster east-admin")
         yield made

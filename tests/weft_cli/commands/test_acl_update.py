@@ -185,6 +185,20 @@ def test_templated_policy_binding_rule_can_change_bind_type(acl, guarded):
     assert "templated" not in acl(f"binding-rule update {row['ID']} --bind-type role --bind-name r")
 
 
+def test_rule_needs_a_selector_or_any_unless_spelt_as_for_consul(acl, made, guarded, capsys):
+    create = "binding-rule create --method corp --bind-type role --bind-name nobody"
+    update = f"binding-rule update {made('binding-rule')}"
+    for line in create, f"{create} --selector ' '", f"{update} --selector ''":
+        assert "--selector any" in acl(line, code=2)
+    for line in create, update:
+        assert json.loads(acl(f"{line} --selector any --format json"))["Selector"] == ""
+    assert "unchanged" in acl(f"{create} --selector any")
+    for flags in [], ["-selector", ""]:
+        where = "-http-addr", guarded.http, "-token", MANAGEMENT
+        assert run(["consul", "acl", *create.split(), *flags, *where]) == 0
+        assert "unchanged" in capsys.readouterr().out
+
+
 def test_check_upgrade_fails_without_read_permission(guarded, capsys):
     assert run(["config", "check-upgrade", "--http-addr", guarded.http]) == 1
     assert "cannot check everything, because no token" in capsys.readouterr().out

@@ -37,6 +37,7 @@ class AclToken(_message.Message):
     LOGIN_FIELD_NUMBER: _builtins.int
     EXPIRES_ZONE_S_FIELD_NUMBER: _builtins.int
     LOGIN_NAME_FIELD_NUMBER: _builtins.int
+    SEALED_CLAIMS_FIELD_NUMBER: _builtins.int
     CREATE_INDEX_FIELD_NUMBER: _builtins.int
     MODIFY_INDEX_FIELD_NUMBER: _builtins.int
     accessor_id: _builtins.str
@@ -56,6 +57,8 @@ class AclToken(_message.Message):
     """the offset from UTC with which the expiry was written"""
     login_name: _builtins.str
     """what the provider calls the person who signed in"""
+    sealed_claims: _builtins.bytes
+    """the login's mapped claims (registry/identity/login_claims.py)"""
     create_index: _builtins.int
     modify_index: _builtins.int
     @_builtins.property
@@ -79,12 +82,13 @@ class AclToken(_message.Message):
         login: Global___AclLogin | None = ...,
         expires_zone_s: _builtins.int = ...,
         login_name: _builtins.str = ...,
+        sealed_claims: _builtins.bytes = ...,
         create_index: _builtins.int = ...,
         modify_index: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["grants", b"grants", "login", b"login"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "auth_method", b"auth_method", "create_index", b"create_index", "created_ms", b"created_ms", "description", b"description", "expires_ms", b"expires_ms", "expires_zone_s", b"expires_zone_s", "grants", b"grants", "local", b"local", "login", b"login", "login_name", b"login_name", "modify_index", b"modify_index", "secret_ciphertext", b"secret_ciphertext", "secret_code", b"secret_code", "secret_nonce", b"secret_nonce", "secret_sealed_by", b"secret_sealed_by"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "auth_method", b"auth_method", "create_index", b"create_index", "created_ms", b"created_ms", "description", b"description", "expires_ms", b"expires_ms", "expires_zone_s", b"expires_zone_s", "grants", b"grants", "local", b"local", "login", b"login", "login_name", b"login_name", "modify_index", b"modify_index", "sealed_claims", b"sealed_claims", "secret_ciphertext", b"secret_ciphertext", "secret_code", b"secret_code", "secret_nonce", b"secret_nonce", "secret_sealed_by", b"secret_sealed_by"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -510,6 +514,7 @@ class SetAcl(_message.Message):
     MODE_FIELD_NUMBER: _builtins.int
     EXPECTED_INDEX_FIELD_NUMBER: _builtins.int
     SIGN_IN_FIELD_NUMBER: _builtins.int
+    STALE_LOGINS_FIELD_NUMBER: _builtins.int
     mode: Global___SetAcl.Mode.ValueType
     expected_index: _builtins.int
     """Refused unless each row has this modify index. An absent row has 0."""
@@ -527,6 +532,10 @@ class SetAcl(_message.Message):
     def sign_in(self) -> Global___AclSignIn:
         """Refused if this sign-in has given a token before."""
 
+    @_builtins.property
+    def stale_logins(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The accessor ids of the logins that end, because the binding rule now excludes them."""
+
     def __init__(
         self,
         *,
@@ -538,10 +547,11 @@ class SetAcl(_message.Message):
         mode: Global___SetAcl.Mode.ValueType = ...,
         expected_index: _builtins.int | None = ...,
         sign_in: Global___AclSignIn | None = ...,
+        stale_logins: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index", "expected_index", b"expected_index", "sign_in", b"sign_in"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index", "auth_methods", b"auth_methods", "binding_rules", b"binding_rules", "expected_index", b"expected_index", "mode", b"mode", "policies", b"policies", "roles", b"roles", "sign_in", b"sign_in", "tokens", b"tokens"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index", "auth_methods", b"auth_methods", "binding_rules", b"binding_rules", "expected_index", b"expected_index", "mode", b"mode", "policies", b"policies", "roles", b"roles", "sign_in", b"sign_in", "stale_logins", b"stale_logins", "tokens", b"tokens"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected_index: _TypeAlias = _typing.Literal["expected_index"]  # noqa: Y015
     _WhichOneofArgType__expected_index: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index"]  # noqa: Y015
