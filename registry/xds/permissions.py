@@ -12,7 +12,7 @@ from itertools import groupby
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3.matcher_pb2 import PathMatcher, StringMatcher
 from weft.pb.vendor.envoy.v3.rbac_pb2 import Permission
-from weft.proxy_rules.paths import HIDDEN_SEGMENT
+from weft.proxy_rules.paths import AUTHORIZER_PAGES, HIDDEN_SEGMENT
 
 from .conditions import Condition, all_of, any_of, negated
 from .context import Context
@@ -53,11 +53,12 @@ def allowed_requests(context: Context, subject: str, rule: pb.Intentions.Rule) -
     if not (any(permission.allow for permission in rule.permissions) if rule.permissions else rule.allow):
         return False
     translate = _Translator(context, subject)
-    tokens = [
+    required = [
         translate.match_jwt(requirement, in_doubt=False) for requirement in (context.intentions.jwt, rule.jwt)
     ]
+    required.append(_is_no_authorizer_page(context))
     if not rule.permissions:
-        return all_of(*tokens, _has_unambiguous_path(context, rule))
+        return all_of(*required, _has_unambiguous_path(context, rule))
     allowed = translate.permissions(rule.permissions)
     if context.is_envoy and any(
         path_matcher(context.plane, permission.match) for permission in rule.permissions
@@ -65,7 +66,9 @@ def allowed_requests(context: Context, subject: str, rule: pb.Intentions.Rule) -
         bare = replace(translate, path=_match_bare_path)
         also_bare = all_of(_match_bare_path(StringMatcher(prefix="/")), bare.permissions(rule.permissions))
         allowed = all_of(allowed, any_of(negated(_match_path(StringMatcher(contains=";"))), also_bare))
-    return all_of(*tokens, _has_unambiguous_path(context, rule), translate.has_trimmed_values(rule), allowed)
+    return all_of(
+        *required, _has_unambiguous_path(context, rule), translate.has_trimmed_values(rule), allowed
+    )
 
 
 def _match_path(path: StringMatcher) -> Permission:
@@ -74,6 +77,19 @@ def _match_path(path: StringMatcher) -> Permission:
 
 def _match_bare_path(path: StringMatcher) -> Permission:
     return Permission(header=header(BARE_PATH, path))
+
+
+def _is_no_authorizer_page(context: Context) -> Condition:
+    """Envoy cannot ask an authoriser twice, so it denies what Weft's sidecar would ask about again."""
+    check = context.intentions.ext_authz
+    if not check.upstream or check.grpc or check.path_prefix:
+        return True
+    is_plain_read = all_of(
+        Permission(header=header(":method", regex("GET|HEAD"))),
+        negated(Permission(header=header(":path", StringMatcher(contains="?")))),
+        negated(Permission(header=header("upgrade"))),
+    )
+    return any_of(negated(_match_path(regex(AUTHORIZER_PAGES))), is_plain_read)
 
 
 def _has_unambiguous_path(context: Context, rule: pb.Intentions.Rule) -> Condition:

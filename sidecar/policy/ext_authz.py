@@ -4,6 +4,7 @@ HTTP: the authoriser gets the request without its body, and 200 allows. gRPC: `A
 Envoy's messages load only when a gRPC authoriser is asked.
 """
 
+import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import unquote_plus
@@ -11,6 +12,7 @@ from urllib.parse import unquote_plus
 from google.protobuf.message import DecodeError
 
 from weft.proxy_rules.headers import PROTO
+from weft.proxy_rules.paths import AUTHORIZER_PAGES
 from weft.proxy_rules.routes import FIXED_HEADERS
 
 from ..config.admission import ExtAuthz
@@ -18,7 +20,7 @@ from ..h2.block import Block, Field, Head, NeverIndexed
 from ..h2.errors import StreamFault
 from ..h2.fields import request_head, trailers_head
 from .grpc_web import GRPC
-from .header_edits import without_names
+from .header_edits import with_path, without_names
 from .local_replies import Response
 from .response_filter import ResponseEdit, edit_extra
 
@@ -30,6 +32,8 @@ BODY_BYTES_MAX = 64 * 1024  # of the authoriser's response; a sign-in page fits
 CHECK = b"/envoy.service.auth.v3.Authorization/Check"
 _FIXED = frozenset(map(str.encode, FIXED_HEADERS)) | {b"x-weft-reason", b"x-weft-status", b"trailer"}
 _FOLDED = bytes.maketrans(b"_.", b"--")
+_is_page = re.compile(AUTHORIZER_PAGES.encode()).fullmatch
+_AWAY_FROM_PAGES = b"/weft-check"
 
 
 class Party(NamedTuple):
@@ -113,6 +117,21 @@ def make_allowed(check: ExtAuthz, fields: tuple[Field, ...] = (), removed: Itera
     return Allowed(
         (check,), frozenset(normalize_name(name) for name in names if name[:1] != b":") - _FIXED, fields
     )
+
+
+def second_check(check: ExtAuthz, request: CheckInput, result: CheckResult) -> CheckInput | None:
+    """Returns the request to ask about instead, if the allow may be only a page of the authoriser.
+
+    A plain GET or HEAD needs none, because load balancers and crawlers ask the application for such pages.
+    """
+    head = request.head
+    path, has_query, _ = head.path.partition(b"?")
+    if check.is_grpc or check.path_prefix or not isinstance(result, Allowed) or result.fields:
+        return None
+    is_plain_read = head.method in (b"GET", b"HEAD") and not (has_query or head.protocol)
+    if is_plain_read or not _is_page(path):
+        return None
+    return request._replace(head=request_head(with_path(head.fields, _AWAY_FROM_PAGES + head.path)))
 
 
 def build_request(check: ExtAuthz, request: CheckInput, service: bytes) -> tuple[Head, bytes]:

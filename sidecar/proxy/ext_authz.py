@@ -184,7 +184,16 @@ class Authorizers:
             if granted := self._apply_result(exchange, authorizer, verdict):
                 proceed(exchange, granted)
 
-        self._start_check(_Check(authorizer, request, lambda verdict: release(partial(apply, verdict))))
+        def conclude(verdict: CheckResult) -> None:
+            release(partial(apply, verdict))
+
+        def on_first_verdict(verdict: CheckResult) -> None:
+            if again := ext_authz.second_check(authorizer, request, verdict):
+                self._start_check(_Check(authorizer, again, conclude))
+            else:
+                conclude(verdict)
+
+        self._start_check(_Check(authorizer, request, on_first_verdict))
 
     def _build_request(self, exchange: Exchange, checked: CheckContext) -> CheckInput:
         extra = exchange.block.extra

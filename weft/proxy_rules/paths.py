@@ -17,6 +17,13 @@ HIDDEN_SEGMENT = rf"{SLASH}\.\.?(?:{SLASH}|;|%3[Bb]|$)|;[^/]*%(?:2[Ff]|5[Cc])"
 with KeepSlashes, because it could leave the prefix that an intention allows. Plain dot segments are resolved
 before this test."""
 
+AUTHORIZER_PAGES = (
+    r"(?i:(?:/oauth2|/actuator|/-)?/(?:ping|ready|readyz|livez|health|healthy|healthz|healthcheck|metrics)"
+    r"(?:/(?:live|liveness|ready|readiness))?/?(?:;.*)?|/robots\.txt|/oauth2/(?:sign_in|static/.*))"
+)
+"""Matches the whole paths at which authorisers commonly serve a page of their own, with 200 for anybody.
+Envoy's HTTP protocol cannot tell that from an allow."""
+
 
 def encode_path(path: str) -> str:
     """Percent-encodes spaces and non-ASCII characters (RFC 3986 section 2.1)."""

@@ -245,3 +245,23 @@ async def test_client_sent_authorizer_header_is_kept_only_for_unprotected_backen
     for guarded, seen in ("admin", ["root"]), ("web", []):
         await edge.write(exempt, route(rule("/", guarded)))
         assert (await edge.get(headers=FORGED | {"Host": "open.test"})).seen("x-user") == seen
+
+
+@pytest.mark.parametrize("edge", ["edge http", "web http"], indirect=True)
+@pytest.mark.parametrize("vouched", [["X-User"], []])
+async def test_authorizers_own_page_is_no_allow(edge, vouched):
+    async def like_oauth2_proxy(request):
+        is_open = request.path in ("/ping", "/oauth2/ready", "/robots.txt", "/webhook")
+        return web.Response(status=200 if is_open or request.headers.get("Cookie") == "ann" else 401)
+
+    await edge.serve("pages", await edge.app(like_oauth2_proxy))
+    await edge.guard(Service="pages", AllowedResponseHeaders=vouched)
+
+    async def is_served(method, path, headers=None):
+        return "x-weft-reason" not in (await edge.get(path, headers, method=method)).headers
+
+    for method, path in ("POST", "/ping"), ("DELETE", "/oauth2/ready"), ("GET", "/robots.txt?query=all"):
+        assert not await is_served(method, path)
+        assert await is_served(method, path, ANN)
+    assert await is_served("GET", "/ping")
+    assert await is_served("POST", "/webhook"), "the authoriser opens this path on purpose"
