@@ -125,6 +125,8 @@ class Inherited:
     routes: tuple[tuple[HttpMatch | None, Guards], ...]
     tcp: Guards
     rewrites: tuple[Route, ...] = ()  # its routes' matches and prefix rewrites, if it has such a rewrite
+    # The same, if one leads to another service with hidden paths; each with its `GuardedRoute.hidden_by`.
+    into_hidden: tuple[tuple[Route, frozenset[str]], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

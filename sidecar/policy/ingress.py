@@ -26,7 +26,10 @@ from ..config.ingress import (
 )
 from ..config.snapshot import Address, Snapshot
 from ..config.traffic import Route
+from .ingress_hiding import HIDDEN
 from .routes import parse_route
+
+_NOTHING_INHERITED = Inherited((), ())
 
 
 def parse_ingress(kinds: ByKind, snapshot: Snapshot) -> Ingress:
@@ -34,15 +37,9 @@ def parse_ingress(kinds: ByKind, snapshot: Snapshot) -> Ingress:
     guards = IngressGuards(ingress, snapshot.source)
     inherited = {}
     for name in guards.published:
-        by_route = [route.guards for route in guards.http_routes(name)]
-        tcp = guards.tcp_route(name).guards
-        routes = snapshot.upstreams[name].routes if name in snapshot.upstreams else ()
-        rewrites = _rewrites_of(routes)
-        if tcp or any(by_route):
-            matches = (route.match for route in routes)
-            inherited[name] = Inherited(tuple(zip(matches, by_route, strict=False)), tcp, rewrites)
-        elif rewrites:
-            inherited[name] = Inherited((), (), rewrites)
+        own = _inherited_by(name, snapshot, guards)
+        if own != _NOTHING_INHERITED:
+            inherited[name] = own
     ports = _with_neighbours(
         ingress, [_parse_port(ingress, port, snapshot, guards) for port in ingress.ports]
     )
@@ -54,10 +51,19 @@ def parse_ingress(kinds: ByKind, snapshot: Snapshot) -> Ingress:
     )
 
 
-def _rewrites_of(routes: tuple[Route, ...]) -> tuple[Route, ...]:
-    if not any(route.prefix_rewrite for route in routes):
-        return ()
-    return tuple(Route("", (), route.match, prefix_rewrite=route.prefix_rewrite) for route in routes)
+def _inherited_by(name: str, snapshot: Snapshot, guards: IngressGuards) -> Inherited:
+    routes = snapshot.upstreams[name].routes if name in snapshot.upstreams else ()
+    bare = tuple(Route("", (), route.match, prefix_rewrite=route.prefix_rewrite) for route in routes)
+    pairs = list(zip(bare, guards.http_routes(name), strict=False))
+    tcp = guards.tcp_route(name)
+    own = Inherited((), (*tcp.guards, HIDDEN) if tcp.hidden_by else tcp.guards)  # a stream may hold any path
+    if any(guarded.guards for _, guarded in pairs):
+        own = replace(own, routes=tuple((route.match, guarded.guards) for route, guarded in pairs))
+    if any(route.prefix_rewrite for route in routes):
+        own = replace(own, rewrites=bare)
+    if any(guarded.hidden_by for _, guarded in pairs):
+        own = replace(own, into_hidden=tuple((route, guarded.hidden_by) for route, guarded in pairs))
+    return own
 
 
 def _with_neighbours(ingress: mesh_pb2.Ingress, ports: list[IngressPort]) -> list[IngressPort]:

@@ -24,7 +24,7 @@ from ..config.traffic import HeaderEdits, Route, Split, Upstream
 from ..errors import AmbiguousRequest, NoRoute, RequestRefused
 from ..h2.block import Field, Head
 from ..h2.fields import request_head
-from ..h2.placement import path_prefix_key, path_prefix_keys
+from ..h2.placement import WHOLE_PATH, path_prefix_key, path_prefix_keys
 from . import cors, direct_responses, grpc_web
 from .admit import depends_on_path
 from .decisions import RequestValues
@@ -32,6 +32,7 @@ from .ext_authz import Allowed
 from .forwarded import Client
 from .header_edits import make_editor, undone_by, with_path, without_names
 from .ingress_guards import authorizer_settings, evaluate_guards, hides_path, loose_matchers, pre_auth_matcher
+from .ingress_hiding import HIDDEN, HiddenPaths
 from .ingress_rewrites import RewriteGuards
 from .local_replies import LOCAL_REPLIES, LocalReply
 from .match import Matcher, matcher_inputs
@@ -198,6 +199,7 @@ class IngressRouter:
             for name, upstream in inherited.items()
         }
         self._rewrites = RewriteGuards(port, inherited, self._keeping)
+        self._hidden = HiddenPaths(port, inherited, self._keeping)
         self._verified = client_cert_guards(port.tls.client_roots_pem.decode()) if port.tls else ()
         self._own = gateway_only_headers(provider.forward_header for provider in admission.providers.values())
         self._port = port
@@ -229,7 +231,9 @@ class IngressRouter:
             *(router.in_head for router in self._https.values()),
             *(rule.in_head for rule in self.rules),
         )
-        self.reads |= self._rewrites.reads
+        if self._hidden.is_needed:
+            self.in_head |= {WHOLE_PATH}
+        self.reads |= self._rewrites.reads | self._hidden.reads
         passed = () if port.is_tcp else port.passed_through
         self._is_passed = (
             HostTable(dict.fromkeys(listeners, False) | dict.fromkeys(passed, True)) if passed else None
@@ -420,6 +424,8 @@ class IngressRouter:
             return ()
         if head.method == b"CONNECT":
             return self._inherited[split.target].tcp
+        if self._hidden.is_hidden(split.target, head, values.matches_edited):
+            return (HIDDEN,)
         routes = self._routes[split.target]
         return next((guards for matcher, guards in routes if values.matches_edited(matcher, head)), ())
 

@@ -17,10 +17,14 @@ from .kinds import ClientCertificate, Denial, Guard, Guards, ingress_port_guards
 
 
 class GuardedRoute(NamedTuple):
-    """A service route's destinations, such as `orders@west:grpc`, and the access conditions it inherits."""
+    """A service route's destinations, such as `orders@west:grpc`, and the access conditions it inherits.
+
+    `hidden_by` names the other upstreams that lead there too, and some of whose paths a rule may hide.
+    """
 
     destinations: frozenset[str]
     guards: Guards = ()
+    hidden_by: frozenset[str] = frozenset()
 
 
 class IngressGuards:
@@ -42,7 +46,8 @@ class IngressGuards:
         }
         self._named = set(map(self._canonical_name, self._guards))
         self._guarding = defaultdict[str, list[str]](list)  # service -> the guarded upstreams that lead to it
-        for name in (name for name, guards in self._guards.items() if guards):
+        self._hidden = set(_behind_hiding_rules(ingress))
+        for name in (name for name, guards in self._guards.items() if guards or name in self._hidden):
             for service in self._services(name, with_mirrors=False):  # mirrors do not pass guards on
                 self._guarding[service].append(name)
         self._reach = {
@@ -110,6 +115,7 @@ class IngressGuards:
     def _resolve_route(self, name: str, target_ids: Iterable[str]) -> GuardedRoute:
         own = self._canonical_name(name)
         guards = list[Guard]()
+        hidden_by = set[str]()
         destinations = frozenset(self._destinations(target_ids)) or frozenset([own])
         for destination in sorted(destinations - {own}):
             service, port = split_port(destination)
@@ -124,7 +130,8 @@ class IngressGuards:
                 )
                 if other != name and not (keeps_port and is_shared):
                     guards += self._guards[other]
-        return GuardedRoute(destinations, tuple(dict.fromkeys(guards)))
+                    hidden_by.add(other)
+        return GuardedRoute(destinations, tuple(dict.fromkeys(guards)), frozenset(hidden_by & self._hidden))
 
     def _is_published(self, service: str, port: str, keeps_port: bool) -> bool:
         """Whether the ingress exposes this port of `service`, so that another service's route may lead to it.
@@ -183,6 +190,17 @@ def _targets(route: pb.Route, with_mirrors: bool = True) -> list[str]:
 def _backends(ingress: pb.Ingress) -> Iterator[tuple[pb.Ingress.Port, pb.Ingress.Rule, str]]:
     rules = ((port, rule) for port in ingress.ports for rule in rules_of(port))
     return ((port, rule, split.target) for port, rule in rules for split in rule.route.splits)
+
+
+def _behind_hiding_rules(ingress: pb.Ingress) -> Iterator[str]:
+    """Yields the upstreams of the rules that come after a 4xx fixed answer for one of their hosts."""
+    for listener in (listener for port in ingress.ports for listener in port.listeners):
+        hosts = set[str]()
+        for rule in listener.rules:
+            if rule.direct_response.status // 100 == 4:
+                hosts.update(rule.hosts)
+            elif not hosts.isdisjoint(rule.hosts):
+                yield from (split.target for split in rule.route.splits)
 
 
 def _guards_by_upstream(ingress: pb.Ingress) -> dict[str, dict[Guard, None]]:

@@ -279,3 +279,24 @@ async def test_route_status_reports_unknown_port_name_until_instance_registers_i
     waiting = asyncio.create_task(edge.client.get(f"{path}?index={headers['X-Consul-Index']}"))
     await edge.client.register(definition("api", htpp=8080))
     assert (await waiting)["Status"]["Conditions"][0]["Status"] == "True"
+
+
+@pytest.mark.parametrize(("prefix", "filters"), [("/", {}), ("/shop/", {"URLRewrite": {"Path": "/"}})])
+async def test_another_services_routes_do_not_publish_a_hidden_path(site, prefix, filters):
+    hiding = answering(f"{prefix}admin/", DirectResponse={"StatusCode": 404})
+    shop = route(hiding, to_site(prefix, **filters), Name="a", Hostnames=["a.test"])
+    routes = [
+        {"Match": {"HTTP": {"PathPrefix": "/x/"}}, "Destination": {"Service": "site", "PrefixRewrite": "/"}},
+        {"Match": {"HTTP": {"PathPrefix": "/admin/b"}}, "Destination": {"Service": "site"}},
+    ]
+    await site.write(shop, route(rule(), Hostnames=["b.test"]))
+    await site.write({"Kind": "service-router", "Name": "web", "Routes": routes})
+    paths = {f"{prefix}a": 200, f"{prefix}admin/a": 404}
+    assert await statuses(site, paths) == paths
+    opened = "/x/a", "/x/administer"
+    hidden = "/x/admin/a", "/x/ADMIN", "/x/%61dmin/a", "/x/admin;a/b", "/admin/b"
+    assert await statuses(site, opened, "b.test") == dict.fromkeys(opened, 200)
+    assert await statuses(site, hidden, "b.test") == dict.fromkeys(hidden, 403)
+    assert "x-weft-reason" not in (await site.get("/admin/a", {"Host": "b.test"})).headers, "web's own path"
+    await site.write(route(rule(), to_site("/admin/"), Hostnames=["b.test"]))
+    assert await statuses(site, ["/admin/a"], "b.test") == {"/admin/a": 200}, "an operator may publish it"
