@@ -30,6 +30,7 @@ from ..discovery_chain.validate import ROUTING
 from ..measurements.flows import Flow, Steps, Traffic, merge_figures
 from ..mesh.dead_ends import DeadEnd, RouteCheck
 from ..mesh.gateways.ingress_status import conditions
+from ..xds.context import Gap
 from ..xds.names import SERVER_LISTENER_PREFIX
 from ..xds.planes import Plane
 from .effects import changed_effects
@@ -208,6 +209,13 @@ def new_unsupported_settings(
     states: tuple[State, State], view: Callable[[State], Mapping[str, Resource]], plane: Plane
 ) -> Steps[list[str]]:
     """Returns the new settings that a data plane does not carry out. `view` compiles one proxy."""
+    old, new = yield from gaps_in(states, view, plane)
+    return [str(gap) for gap in new if gap not in old]
+
+
+def gaps_in(
+    states: tuple[State, State], view: Callable[[State], Mapping[str, Resource]], plane: Plane
+) -> Steps[list[tuple[Gap, ...]]]:
     from ..xds.compile import compile_xds  # a server loads Envoy's messages only if it has such a proxy
 
     gaps = []
@@ -218,4 +226,4 @@ def new_unsupported_settings(
         compiled = compile_xds(resources.values(), plane, now_unix_ms=state.time_ms, listeners=[server])
         gaps.append(compiled.gaps)
         yield
-    return [str(gap) for gap in gaps[1] if gap not in gaps[0]]
+    return gaps

@@ -28,8 +28,10 @@ from ..errors import DiskFull, ServerTooOld
 from ..replica.port import Log
 from .defined_ids import Ids, Key, check_owners, collect_ids, ids_of
 from .defined_tags import DefinedTags
-from .definition_files import Definitions, FileService, Permit, allow_any_check
+from .definition_files import Definitions, FileService, Permit, allow_any_check, with_sidecar
 from .definition_shapes import FILE_BYTES_MAX, is_definition_file
+from .errors import InvalidDefinition
+from .ineffective import ineffective_in_row
 from .registrations import LocalServices
 from .runner import CheckRunner
 from .service_definition import NodeRef
@@ -108,6 +110,7 @@ class DefinitionFiles:
             self._due = {}
             self._seen = await asyncio.to_thread(self._stat_files)  # before reading, to miss no change
             defined = await asyncio.to_thread(self.read)
+            self._drop_refused_services(defined)
             for line in defined.ignored:
                 log.warning("ignored part of a definition file", detail=line)
             present = collect_ids(defined)
@@ -132,6 +135,24 @@ class DefinitionFiles:
                 removed=len(gone),
             )
             return defined
+
+    def _drop_refused_services(self, defined: Definitions) -> None:
+        """Judges each service beside its stored registration, which `read` may not have at a start."""
+        registered = {row.id for row in self._agent.services()}
+        # After a start or a restore, the catalog may lack an instance that the files have defined before.
+        lost = frozenset() if self._loaded else self._defined.services - registered
+        services, defined.services = defined.services, []
+        for service in services:
+            rows = [spec.service for spec in with_sidecar(service.spec)]
+            where = f'{service.file}: service "{rows[0].id[:100]}"'
+            try:
+                for row in rows:
+                    self._agent.validate_file_service(row, is_new=row.id not in lost)
+            except InvalidDefinition as error:
+                defined.errors.append(f"{where}: {error}")
+                continue
+            defined.services.append(service)
+            defined.ignored += (f"{where}: {text}" for row in rows for text in ineffective_in_row(row))
 
     def _time_absences(self, defined: Definitions, present: Ids, was_due: Mapping[Key, float]) -> set[Key]:
         """Sets when each registration that the files lack is due to go, and returns those that are."""

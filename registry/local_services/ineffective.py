@@ -1,12 +1,11 @@
 """Sans-IO. Finds the settings of a proxy's registration that would narrow or guard something, but do not."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from weft.answers import Json
 
 from ..catalog.proxy_config import dropped_limits, parse_object
-from ..catalog.state import State
-from ..catalog.tables.services import SERVICES, Service
+from ..catalog.tables.services import Service
 from ..config_entries.schema import read
 from ..config_entries.service_defaults import NEEDS_INTERVAL, UpstreamConfig
 from .errors import InvalidDefinition
@@ -26,15 +25,14 @@ def ineffective_in_json(proxy: Json) -> Iterator[str]:
             yield f"the upstream {upstream['DestinationName']}: PassiveHealthCheck.{name}: {NEEDS_INTERVAL}"
 
 
-def refuse_ineffective(state: State, rows: Iterable[Service]) -> None:
+def refuse_ineffective(row: Service, stored: Service | None) -> None:
     """Raises InvalidDefinition for such a setting, unless the instance is registered with it already."""
-    for row in rows:
-        for text in _ineffective_in_row(row):
-            if text not in _ineffective_in_row(state[SERVICES].get((row.node, row.id))):
-                raise InvalidDefinition(text)
+    for text in ineffective_in_row(row):
+        if text not in ineffective_in_row(stored):
+            raise InvalidDefinition(text)
 
 
-def _ineffective_in_row(row: Service | None) -> list[str]:
+def ineffective_in_row(row: Service | None) -> list[str]:
     if row is None or row.proxy is None:
         return []
     upstreams = [

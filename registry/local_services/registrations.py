@@ -39,12 +39,11 @@ from .check_definition import CheckSpec, clamp_durations
 from .defined_ids import Key, keys_of
 from .defined_tags import DefinedTags
 from .errors import InvalidDefinition, NoPortLeft, NotTtl, UnknownCheck, UnknownService
-from .ineffective import refuse_ineffective
 from .permission import require_check_write, require_service_change
 from .registrar import Registrar
 from .scripts import ScriptPolicy, check_script_policy
 from .service_definition import NodeRef, ServiceSpec, parse_service
-from .sidecar_service import expand_sidecar, sidecar_id
+from .sidecar_service import LOOPBACK, expand_sidecar, sidecar_id
 from .validation import check_rows
 
 OUTPUT_CHARS_MAX = 4096  # the catalog's limit on a check's output; Consul cuts at 4 KiB too
@@ -142,7 +141,6 @@ class LocalServices:
         new_checks = [check for spec in specs for check in spec.checks]
         authorize_register(registrar.caller, view, rows, new_checks)
         check_rows(view, self.node.address, rows, new_checks)
-        refuse_ineffective(view, rows)
         self._check_script_policy(new_checks, is_plain=registrar.is_plain)
         checks = [self._preserve_status(view, check) for check in registrar.restrict(new_checks, rows, view)]
         replaced = [row.id for row in rows] if replace_checks else []
@@ -208,6 +206,10 @@ class LocalServices:
             ]
             continued = [self._preserve_status(view, check) for check in theirs]
             await self._writer.propose(partial(register, node=self.node, services=changed, checks=continued))
+
+    def validate_file_service(self, row: Service, *, is_new: bool) -> None:
+        """Raises InvalidDefinition, InvalidCommand as the API would. For `is_new`, see `check_rows`."""
+        check_rows(self._view(), LOOPBACK, [row], (), is_new=is_new)
 
     def validate_file_check(self, row: Check) -> None:
         """Raises InvalidDefinition if this check is not allowed in a local definition file."""

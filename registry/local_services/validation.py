@@ -21,6 +21,7 @@ from ..catalog.tables.nodes import NODES, Node
 from ..catalog.tables.services import SERVICES, Service
 from ..mesh.validation import check_instance
 from .errors import InvalidDefinition
+from .ineffective import refuse_ineffective
 
 
 def check_service(row: Service, node_address: str) -> None:
@@ -34,13 +35,26 @@ def check_service(row: Service, node_address: str) -> None:
     check_instance(row, node_address)
 
 
-def check_rows(state: State, node_address: str, services: Iterable[Service], checks: Iterable[Check]) -> None:
+def check_rows(
+    state: State,
+    node_address: str,
+    services: Iterable[Service],
+    checks: Iterable[Check],
+    *,
+    is_new: bool = True,
+) -> None:
     """Validates services and checks, and raises as `check_service` does. Skips an unchanged service, because
-    agents resend theirs. The servers' own service is refused even if unchanged."""
+    agents resend theirs. The servers' own service is refused even if unchanged.
+
+    Unless a registration `is_new`, its node has accepted it before, and it may serve. It then keeps its
+    settings without effect, even if `state` has lost it.
+    """
     for service in services:
         stored = state[SERVICES].get((service.node, service.id))
         if service.name == SERVER_SERVICE or not same_content(service, stored):
             check_service(service, node_address)
+        if is_new:
+            refuse_ineffective(service, stored)
     for check in checks:
         own_id = SERVICE_MAINTENANCE + check.service_id if check.service_id else NODE_MAINTENANCE
         if is_maintenance(check) and check.id != own_id:

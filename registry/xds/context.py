@@ -11,6 +11,8 @@ from .planes import Plane, UnsupportedProxy
 
 _GATEWAYS = ("mesh_gateway", "terminating_gateway", "ingress")
 
+_LIMITS = "LocalRequestTimeoutMs", "MaxInboundConnections", "MaxInboundRequests", "RateLimits"
+
 
 class Gap(NamedTuple):
     """A setting that the data plane does not carry out as Weft's sidecar does."""
@@ -18,6 +20,7 @@ class Gap(NamedTuple):
     subject: str
     text: str
     denies: bool = False  # true if the data plane refuses calls that Weft's sidecar allows
+    limits: tuple[str, ...] = ()  # the limits on calls to the service that the data plane runs without
 
     def __str__(self) -> str:
         return f"{self.subject}: {self.text}"
@@ -78,11 +81,14 @@ class Context:
     def gaps(self) -> tuple[Gap, ...]:
         return tuple(sorted(self._gaps, key=lambda gap: (not gap.denies, gap)))
 
-    def add_gap(self, subject: str, predicate: str, *, denies: bool = False) -> None:
+    def add_gap(
+        self, subject: str, predicate: str, *, denies: bool = False, limits: tuple[str, ...] = ()
+    ) -> None:
         """Records an unsupported setting. `predicate` completes a sentence that begins "Envoy" or "gRPC"."""
-        self._gaps.add(Gap(subject, f"{'Envoy' if self.is_envoy else 'gRPC'} {predicate}", denies))
+        self._gaps.add(Gap(subject, f"{'Envoy' if self.is_envoy else 'gRPC'} {predicate}", denies, limits))
 
     def warn_ignored(self, subject: str, **settings: object) -> None:
         """Warns of each setting whose value is truthy. Each keyword is a field name of config entries."""
         if used := [key for key, value in settings.items() if value]:
-            self.add_gap(subject, f"ignores {', '.join(used)}")
+            limits = tuple(key for key in used if key in _LIMITS)
+            self.add_gap(subject, f"ignores {', '.join(used)}", limits=limits)

@@ -40,10 +40,13 @@ def filter_configs(context: Context, faults: Sequence[pb.Fault]) -> dict[str, Me
     return {name: config for name, config in configs.items() if config}
 
 
-def _matchers(context: Context, subject: str, match: pb.HttpMatch) -> list[HeaderMatcher] | None:
+def _matchers(
+    context: Context, subject: str, match: pb.HttpMatch, *, is_limit: bool = False
+) -> list[HeaderMatcher] | None:
     """Expresses the match as header matchers, with the path last. Returns None if that is impossible."""
     if match.query:
-        context.add_gap(subject, "ignores it, because it matches query parameters")
+        limits = (f"the {subject}",) if is_limit else ()
+        context.add_gap(subject, "ignores it, because it matches query parameters", limits=limits)
         return None
     matchers = list(header_matchers(match))
     if match.methods:
@@ -77,7 +80,7 @@ def _rate_limit_config(context: Context) -> LocalRateLimit | None:
         max_dynamic_descriptors=uint(CALLERS_MAX),
     )
     for at, limit in enumerate(context.proxy.rate_limits):
-        if (matchers := _matchers(context, f"rate limit {limit.name}", limit.match)) is None:
+        if (matchers := _matchers(context, f"rate limit {limit.name}", limit.match, is_limit=True)) is None:
             continue
         entries = [_Entry(key="header_match", value=str(at))]
         if limit.per_caller:  # for a descriptor key without a value, Envoy keeps a bucket per value seen

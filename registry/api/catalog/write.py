@@ -134,7 +134,7 @@ async def register(call: Call, body: CatalogRegistration) -> Reply:
     if (services or checks) and is_server_node(state, row.name):
         row = state[NODES].get((row.name,)) or row  # ignore the client's version of a server's node
     check_node(state, row)
-    check_rows(state, row.address, services, checks)
+    check_rows(state, row.address, services, checks, is_new=SYNC not in call.headers)
     bound = Registrar(call.caller, call.is_local).restrict(checks, services, state)
     digest = _resumed_digest(call, state, services[0]) if services else b""
     registrant = _registrant(call, caller, state, row.name) if services else None

@@ -17,6 +17,7 @@ from ...changes.warnings import PlanWarning
 from ...discovery_chain.chain import EntryKey
 from ...observe.traffic import compute_in_slices
 from .. import review
+from ..connect.unapplied_limits import unapplied_limits
 from ..http.handling import Call
 from .methods import rule_warnings
 from .proposal import Proposal
@@ -32,7 +33,7 @@ async def unmeasured_services(call: Call, scope: Scope) -> list[str]:
 
 
 async def overwrite_risks(call: Call, plan: Plan, proposal: Proposal) -> list[answers.Finding]:
-    """Returns the risks that any apply of a folder refuses: it would undo what its author has not edited."""
+    """Returns the risks that any apply of a folder refuses: it would not do what its author thinks."""
     risks: list[answers.Finding] = []
     pruned = _prunes_all(plan, proposal.owner)
     if pruned:
@@ -43,6 +44,13 @@ async def overwrite_risks(call: Call, plan: Plan, proposal: Proposal) -> list[an
         if revision.owner_before not in ("", proposal.owner):
             text = f"belongs to {revision.owner_before}, who applies it from a folder"
             risks.append(PlanWarning(revision.key, "", text).document | {"Risk": Risk.TAKEOVER})
+    unapplied = await unapplied_limits(
+        call, States(plan.before, plan.after), [edit.key for edit in plan.edits]
+    )
+    risks += (
+        {"Text": text, "Risk": Risk.UNSEEN}
+        for text in format_findings(review.visible(call, unapplied), *Level)
+    )
     if not proposal.is_folder:
         return risks
     drifts, unrecorded = await compute_in_slices(find_overwrites(plan, proposal.owner))

@@ -58,6 +58,7 @@ from .config_permission import (
     require_access,
     require_write,
 )
+from .unapplied_limits import unapplied_limits
 
 ROUTES = Routes("config")
 EntryJson = Annotated[Json, Schema("ConfigEntry")]
@@ -198,7 +199,8 @@ async def _propose_reviewed(call: Call, command: Command, states: States, key: t
         lifted = [finding for finding in findings if finding.lifts not in (None, key)]
     else:
         lifted = weakenings(findings)
-    await review.refuse_entries(call, states, [key], lifted, other_way)
+    unapplied = await unapplied_limits(call, states, [key])
+    await review.refuse_entries(call, states, [key], [*lifted, *unapplied], other_way if lifted else "")
     if is_conditional:
         await call.parts.writer.propose_stamped(command)
         return

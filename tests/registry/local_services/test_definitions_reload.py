@@ -10,6 +10,7 @@ import pytest
 from registry.acl.caller import UNRESTRICTED
 from registry.catalog.tables.checks import CheckDefinition
 from registry.errors import CommandRefused, ServerTooOld
+from registry.local_services import validation
 from registry.local_services.check_definition import CheckSpec
 from registry.local_services.definitions import ABSENCE_S, DefinitionFiles
 from registry.local_services.errors import InvalidDefinition
@@ -227,3 +228,38 @@ async def test_definitions_that_need_newer_servers_load_after_the_upgrade(
     monkeypatch.setattr("registry.local_services.definitions.RETRY_S", 0)
     await machine.files()._load_with_retry()
     assert machine.ids() == ["a"]
+
+
+PLAIN = 'service { name = "a" connect { sidecar_service {} } }'
+UNGUARDED = PLAIN.replace("{}", '{ proxy { envoy_extensions = [{ name = "builtin/ext-authz" }] } }')
+
+
+@pytest.mark.parametrize("was_registered", [False, True])
+async def test_file_with_a_guard_without_effect_is_refused_like_a_request(machine, was_registered):
+    files = machine.files()
+    if was_registered:
+        machine.write("a.hcl", PLAIN)
+        await files.reload()
+    machine.write("a.hcl", UNGUARDED)
+    machine.write("b.hcl", 'service { name = "b" }')
+    for process in files, machine.files():
+        with pytest.raises(
+            InvalidDefinition, match=r'a\.hcl: service "a": Proxy\.EnvoyExtensions: has no effect'
+        ):
+            await process.reload()
+    assert machine.ids() == (["a", "a-sidecar-proxy", "b"] if was_registered else ["b"])
+    assert not any(b"ext-authz" in row.proxy.rest_json for row in machine.agent.services() if row.proxy)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+async def test_instance_that_an_older_release_took_from_such_a_file_stays(machine, monkeypatch, is_lost):
+    machine.write("a.hcl", UNGUARDED)
+    with monkeypatch.context() as patch:
+        patch.setattr(validation, "refuse_ineffective", lambda *_: None)
+        await machine.files().reload()
+    if is_lost:  # as by the restore of a server
+        await machine.agent.deregister("a", UNRESTRICTED)
+    files = machine.files()
+    assert "has no effect" in (await files.load()).ignored[0]
+    await files.reload()
+    assert machine.ids() == ["a", "a-sidecar-proxy"]

@@ -4,16 +4,24 @@ import json
 
 import pytest
 
-from registry.local_services import registrations
+from registry.local_services import validation
+from registry.observe.proxies import ConnectedProxy, ProxyStatus
 from tests.support.control_plane.acl_registry import MANAGEMENT
 from tests.support.control_plane.changes import entry, intentions, router
 from tests.support.control_plane.old_entries import store_as_before
+from tests.support.refusals import id_in
+from weft.pb.mesh.v1.mesh_pb2 import DataPlane
 
 pytestmark = pytest.mark.invariant("settings")
 
 ALL = {"Action": "allow", "HTTP": {"PathPrefix": "/"}}
 NO_ADMIN = {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}
 RATE = {"PassiveHealthCheck": {"FailurePercent": 50}}
+BY_QUERY = {
+    "Name": "find",
+    "RequestsPerSecond": 9,
+    "Match": {"HTTP": {"QueryParam": [{"Name": "q", "Present": True}]}},
+}
 AUTHORISER = {"ExtAuthz": {"Service": "stock"}}
 TCP_GATEWAY = {
     "Kind": "api-gateway",
@@ -108,6 +116,48 @@ async def test_registration_with_a_flaw_is_refused_unless_it_is_registered(shop,
     )
     assert (await answer(shop, *request))[0] == 400
     with monkeypatch.context() as patch:
-        patch.setattr(registrations, "refuse_ineffective", lambda *_: None)
+        patch.setattr(validation, "refuse_ineffective", lambda *_: None)
         await shop.told("PUT", *request)
     await shop.told("PUT", *request)
+
+
+async def test_catalog_refuses_such_a_registration_unless_an_agent_has_accepted_it(shop):
+    proxy = {"DestinationServiceName": "a", "EnvoyExtensions": [{"Name": "builtin/ext-authz"}]}
+    service = {"Service": "a-proxy", "Kind": "connect-proxy", "Port": 2, "Proxy": proxy}
+    body = {"Node": "n9", "Address": "10.0.0.9", "Service": service}
+    operation = {"Service": {"Verb": "set", "Node": "n1", "Service": service}}
+    for path, request in ("/v1/catalog/register", body), ("/v1/txn", [operation]):
+        status, text = await answer(shop, path, request)
+        assert (status != 200, "EnvoyExtensions: has no effect" in text) == (True, True)
+    synced = await shop.client.call(
+        "PUT", "/v1/catalog/register", body, X_Consul_Token=MANAGEMENT, X_Weft_Sync="1"
+    )
+    assert synced[0] == 200
+    await shop.told("PUT", "/v1/catalog/register", body)
+
+
+@pytest.mark.parametrize(
+    ("plane", "limit", "named"),
+    [
+        ("grpc-go", entry("rate-limits", Limits=[{"Name": "all", "RequestsPerSecond": 9}]), "RateLimits"),
+        ("grpc-go", entry("defaults", MaxInboundConnections=9), "MaxInboundConnections"),
+        ("envoy", entry("defaults", MaxInboundRequests=9), "MaxInboundRequests"),
+        ("envoy", entry("rate-limits", Limits=[BY_QUERY]), "the rate limit find"),
+        ("envoy", entry("rate-limits", Limits=[{"Name": "all", "RequestsPerSecond": 9}]), ""),
+    ],
+)
+async def test_new_limit_that_a_connected_proxy_lacks_needs_the_id(shop, monkeypatch, plane, limit, named):
+    async def everywhere():
+        status = ProxyStatus("dc1/n1/orders-1", "orders", "", 0)
+        status.data_plane = DataPlane(name=plane)
+        return [ConnectedProxy("n1", status)], []
+
+    monkeypatch.setattr(shop.registry.proxies, "list_all", everywhere)
+    risks = [row["Text"] for row in (await shop.plan(limit))["Warnings"] if row.get("Risk") == "unseen"]
+    assert risks == ([f"this sets {named}, which {plane} does not apply, for orders"] if named else [])
+    status, text = await answer(shop, "/v1/config?effect", limit)
+    if named:
+        assert (status, risks[0] in text) == (409, True)
+        status, text = await answer(shop, f"/v1/config?effect&accept={id_in(text)}", limit)
+    assert status == 200, text
+    assert (await answer(shop, "/v1/config?effect", limit | {"Meta": {"a": "b"}}))[0] == 200

@@ -94,7 +94,7 @@ async def test_plan_warns_about_features_unsupported_by_connected_data_plane(sho
     assert (await shop.plan(limit))["Warnings"] == []
     monkeypatch.setattr(shop.registry.proxies, "list_all", everywhere)
     plan = await shop.plan(limit)
-    assert plan["Warnings"][1:] == [{"Text": "service orders: gRPC ignores RateLimits (at orders)"}]
+    assert plan["Warnings"][2:] == [{"Text": "service orders: gRPC ignores RateLimits (at orders)"}]
     assert "report no calls" in plan["Notes"][-1]
 
 
