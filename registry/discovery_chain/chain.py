@@ -61,6 +61,7 @@ class SplitterNode:
     name: str
     shares: tuple[ChainSplit, ...]
     sticky: tuple[HashPolicy, ...]
+    service: str
 
 
 @dataclass(frozen=True, slots=True)

@@ -178,7 +178,8 @@ class _Compiler:
         shares = tuple(ChainSplit(split, self._add_split(entry.name, split)) for split in entry.splits)
         self._leave_splitter()
         self._record_protocol(service)
-        self._nodes[node_id] = SplitterNode(f"{escape_dots(service)}.default.default", shares, entry.sticky)
+        name = f"{escape_dots(service)}.default.default"
+        self._nodes[node_id] = SplitterNode(name, shares, entry.sticky, service)
         return node_id
 
     def _add_split(self, owner: str, split: ServiceSplit) -> str:

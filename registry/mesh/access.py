@@ -26,6 +26,7 @@ from .inbound import compile_rule, port_rules
 from .memo import Memo
 from .outbound import Caller, OutboundCompiler
 from .peer_trust import trusted_peers
+from .peer_ways import Way, ways_to_peers
 from .ports import default_port_of, ports_of
 
 DEFAULT_DENY = Denial("the default deny")
@@ -58,15 +59,20 @@ def guarded_ports(state: State, service: str, row: Intention | None = None) -> s
     return {"", *named, *(port.name for port in defaults_of(state, service).ports)}
 
 
-def peer_targets(state: State, service: str) -> list[str]:
-    """Returns the services in peers that calls to `service` can be routed to, as `name@peer`.
+def ways_of(state: State, service: str) -> list[Way]:
+    """Returns the ways by which calls to `service` can get into peers."""
+    lookup = partial(get_config, state)
+    chain = compile_chain(service, state.datacenter, lookup, groups=sameness_groups(state))
+    return ways_to_peers(chain, lookup)
 
-    Only the peers' own access rules protect those.
+
+def redirect_targets(state: State, service: str) -> list[str]:
+    """Returns the services in peers to which `service` only redirects, as `name@peer`.
+
+    Neither the default nor permissions protect those.
     """
-    chain = compile_chain(
-        service, state.datacenter, partial(get_config, state), groups=sameness_groups(state)
-    )
-    return sorted({qualified(target.service, target.peer) for target in chain.peer_targets})
+    legs = (way.leg for way in ways_of(state, service) if not way.owner)
+    return sorted({qualified(leg.service, leg.peer) for leg in legs})
 
 
 def access_watch_keys(service: str) -> tuple[WatchKey, ...]:
@@ -89,7 +95,7 @@ class Gateway(NamedTuple):
 def compile_gateway(state: State, kind: str, name: str) -> Generator[None, None, Gateway]:
     """Compiles an ingress gateway, which need not run."""
     plan = ingress_plan(state, kind, name)
-    compiler = OutboundCompiler(Memo())
+    compiler = OutboundCompiler(Memo(), default_allow=True)
     peers = trusted_peers(state)
     resources: dict[str, pb.Resource] = {}
     all_fail_over = any(group.default_for_failover for group in sameness_groups(state))

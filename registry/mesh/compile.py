@@ -86,7 +86,7 @@ class ProxyCompiler:
         """Compilers of states that differ only in config entries can share an `endpoints_memo`."""
         self.default_allow = settings.default_allow
         self._memo = Memo()
-        self.outbound = OutboundCompiler(self._memo, endpoints_memo)
+        self.outbound = OutboundCompiler(self._memo, settings.default_allow, endpoints_memo)
         self._gateways = GatewayPlanner()
         self._inference = UpstreamInference(self._memo, settings.default_allow)
 

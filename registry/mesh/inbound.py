@@ -94,9 +94,6 @@ def apply_entries(proxy: pb.Proxy, state: State, service: str, config_json: byte
         proxy.max_buffered_mb = own.max_buffered_mb
         proxy.proxy_protocol = proxy_protocol_for(own, "")
         proxy.dialed_directly = own.is_dialed_directly
-        if own.keep_slashes or own.keep_path:
-            proxy.normalization.keep_slashes = True
-            proxy.normalization.keep_path = own.keep_path
         proxy.app_checks.extend(filter(None, map(health_check_to_pb, own.health_checks)))
         proxy.rate_limits.extend(_instance_rate_limits(own.rate_limits))
     limits = get_config(state, ServiceRateLimits.KIND, service)
@@ -106,7 +103,10 @@ def apply_entries(proxy: pb.Proxy, state: State, service: str, config_json: byte
     if isinstance(faults, ServiceFaults):
         proxy.faults.extend(map(fault_to_pb, faults.faults))
     proxy.faults.extend(fault_to_pb(decode_fault(row.fault)) for row in running_experiments(state, service))
-    _apply_mesh_entries(proxy, state)
+    if (normalization := normalization_of(state, service)) is not None:
+        proxy.normalization.MergeFrom(normalization)
+    if isinstance(shared, ProxyDefaults) and (shared.access_logs or shared.tracing):
+        proxy.telemetry.CopyFrom(telemetry_to_pb(shared))
     if (metrics_settings(defaults) | metrics_settings(config)).get(METHOD_METRICS):
         proxy.telemetry.method_metrics = True
 
@@ -128,21 +128,24 @@ def apply_ports(proxy: pb.Proxy, state: State, application: Service) -> None:
             proxy.proxy_protocol = port.proxy_protocol
 
 
-def _apply_mesh_entries(proxy: pb.Proxy, state: State) -> None:
+def normalization_of(state: State, service: str) -> pb.PathNormalization | None:
+    """Returns how the service's proxies read a path, or None if no config entry says anything."""
     mesh = get_config(state, Mesh.KIND, Mesh.ONLY_NAME)
-    shared = get_config(state, ProxyDefaults.KIND, ProxyDefaults.ONLY_NAME)
+    own = defaults_of(state, service)
+    message = None
     if isinstance(mesh, Mesh) and mesh.http and mesh.http.incoming and mesh.http.incoming.normalization:
         settings = mesh.http.incoming.normalization
-        proxy.normalization.MergeFrom(
-            pb.PathNormalization(
-                disabled=settings.disabled,
-                merge_slashes=settings.merge_slashes,
-                escaped_slashes=_SLASHES.get(settings.escaped_slashes, _UNSET_SLASHES),
-                underscored_headers=_UNDERSCORES.get(settings.underscores, _UNSET_UNDERSCORES),
-            )
+        message = pb.PathNormalization(
+            disabled=settings.disabled,
+            merge_slashes=settings.merge_slashes,
+            escaped_slashes=_SLASHES.get(settings.escaped_slashes, _UNSET_SLASHES),
+            underscored_headers=_UNDERSCORES.get(settings.underscores, _UNSET_UNDERSCORES),
         )
-    if isinstance(shared, ProxyDefaults) and (shared.access_logs or shared.tracing):
-        proxy.telemetry.CopyFrom(telemetry_to_pb(shared))
+    if own.keep_slashes or own.keep_path:
+        message = message or pb.PathNormalization()
+        message.keep_slashes = True
+        message.keep_path = own.keep_path
+    return message
 
 
 def telemetry_to_pb(shared: ProxyDefaults) -> pb.Telemetry:
@@ -258,11 +261,8 @@ def compile_intentions(
     for source, row in expand_groups(state, match_destination(state, service).rows):
         if (peer := split_qualified(source)[1]) not in domains:
             continue
-        written = permissions_at(row.permissions, port, names)
-        rule = _compile_rule(state, row, written, domains[peer])
-        if rule.permissions:
-            add_health_permissions(rule, written, is_grpc=is_grpc)
-            cover_spellings(rule)
+        rule = rule_at_port(state, row, port, names, is_grpc=is_grpc)
+        rule.source_trust_domain = domains[peer]
         rules.append(rule)
     for name, trusted_peer in peers.items():
         why = PEER_DEFAULT if name in consumers else UNEXPORTED
@@ -292,22 +292,31 @@ def port_rules(state: State, service: str, port: str) -> pb.Intentions:
     )
 
 
+def rule_at_port(
+    state: State, row: Intention, port: str, names: Sequence[str], *, is_grpc: bool
+) -> pb.Intentions.Rule:
+    """Compiles an intention as a proxy enforces it at `port`, for an instance with the port `names`."""
+    written = permissions_at(row.permissions, port, names)
+    rule = _compile_rule(state, row, written)
+    if rule.permissions:
+        add_health_permissions(rule, written, is_grpc=is_grpc)
+        cover_spellings(rule)
+    return rule
+
+
 def compile_rule(state: State, row: Intention, port: str) -> pb.Intentions.Rule:
     """Compiles an intention as it is written for one port, whichever ports an instance has."""
     written = [permission for permission in row.permissions if permission.port in ("", ANY_PORT, port)]
-    return _compile_rule(state, row, written, "")
+    return _compile_rule(state, row, written)
 
 
-def _compile_rule(
-    state: State, row: Intention, written: Sequence[Permission], trust_domain: str
-) -> pb.Intentions.Rule:
+def _compile_rule(state: State, row: Intention, written: Sequence[Permission]) -> pb.Intentions.Rule:
     defaults = state[INTENTION_DEFAULTS].get((row.destination,))
     allows, permissions = _permissions_for_port(row, written)
     return pb.Intentions.Rule(
         id=row.id,
         name=display_name(row),
         source=row.source_name,
-        source_trust_domain=trust_domain,
         allow=allows,
         precedence=precedence(row),
         permissions=permissions,

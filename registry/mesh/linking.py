@@ -5,14 +5,14 @@ If our route sends every request to a peer's service, the peer's routes replace 
 routes' conditions cannot be combined.
 """
 
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.peering.v1.exports_pb2 import ExportedTarget
-from weft.protocol.ports import split_port
+from weft.protocol.ports import split_port, with_port
 from weft.proxy_rules.budget import PROXY_BUDGET, Cost, check_cost, cost_of
 from weft.proxy_rules.routes import ALL, SPLITS_MAX
 from weft.proxy_rules.values import Unusable
@@ -20,7 +20,9 @@ from weft.proxy_rules.values import Unusable
 from ..discovery_chain.chain import Chain, ResolverNode, Target, TargetRef
 from .imports import Import
 from .matching import PROTOCOLS
+from .peer_denials import UNRESTRICTED, Barred, PeerAccess
 from .peer_trust import Peers
+from .peer_ways import MIRROR, SPLIT
 from .ports import NO_PORTS, Ports, default_port_of, has_named_port, routes_for_port
 from .routes import DEFAULT, compile_routes, default_target, set_splits
 
@@ -47,6 +49,8 @@ class LinkedChain:
     cost: Cost  # the size of the routes, without their targets
     ports: Ports = NO_PORTS  # the named ports of the upstream's service
     leads_to: Sequence[str] = ("",)  # the ports that the routes lead to; each needs a copy of the targets
+    barred: Sequence[Barred] = ()  # the ways into peers that the caller does not get
+    checks: Sequence[pb.PeerCheck] = ()
 
     def for_port(self, port: str, ports: Ports, *, keeps_protocol: bool) -> LinkedChain:
         """Narrows the routes to those for `port`, which is one of `ports` or "" for the default port."""
@@ -69,27 +73,27 @@ class LinkedChain:
 
 
 def link_chain(
-    chain: Chain, imports: Mapping[str, Import], peers: Peers, denied: Container[str]
+    chain: Chain, imports: Mapping[str, Import], peers: Peers, access: PeerAccess = UNRESTRICTED
 ) -> LinkedChain:
     """Builds the chain's routes, merged with those of the imported services in `imports` (by target id).
-    The caller may not use the `denied` targets, which are not in `imports`.
+    `access` says which ways into peers the caller may use.
     A chain that is too large for any proxy gets no routes, and a cost above every size budget."""
     try:
-        return _Linker(chain, imports, peers, denied).link()
+        return _Linker(chain, imports, peers, access).link()
     except Unusable:
         return LinkedChain(chain, PROTOCOLS[chain.protocol], (), {}, {}, PROXY_BUDGET.plus(PROXY_BUDGET))
 
 
 class _Linker:
-    def __init__(
-        self, chain: Chain, imports: Mapping[str, Import], peers: Peers, denied: Container[str]
-    ) -> None:
-        self._denied = denied
+    def __init__(self, chain: Chain, imports: Mapping[str, Import], peers: Peers, access: PeerAccess) -> None:
+        self._access = access
+        self._barred = {(barred.way.by, barred.way.leg.id) for barred in access.barred}
         self._chain = chain
-        self._imports = imports
+        self._all_imports = imports
+        self._imports = {key: own for key, own in imports.items() if (SPLIT, key) not in self._barred}
         self._peers = peers
         self._peer_targets: dict[str, PeerTarget] = {}
-        self._missing = {target.id for target in chain.peer_targets} - imports.keys()
+        self._missing = {target.id for target in chain.peer_targets} - self._imports.keys()
         for key in self._missing:
             self._peer_targets[key] = PeerTarget(chain.targets[key], None)
         for key, imported in imports.items():
@@ -112,13 +116,34 @@ class _Linker:
         whole = self._imports.get(chain.start.removeprefix("resolver:"))
         protocol = whole.protocol if whole and not chain.protocol else PROTOCOLS[chain.protocol]
         peer_targets = self._reachable_targets(routes, failover)
-        return LinkedChain(chain, protocol, routes, failover, peer_targets, cost_of(routes))
+        checks = self._link_checks(failover)
+        cost = cost_of(routes).plus(Cost(sum(check.ByteSize() for check in checks)))
+        barred = [barred for barred in self._access.barred if barred.way.leg.id in self._all_imports]
+        return LinkedChain(
+            chain, protocol, routes, failover, peer_targets, cost, barred=barred, checks=checks
+        )
+
+    def _link_checks(self, failover: Mapping[str, Sequence[str]]) -> list[pb.PeerCheck]:
+        """Gives each check the targets that lead to its peer. A check without any is not needed."""
+        checked: dict[bytes, set[str]] = {}
+        for way, port, encoded in self._access.checked:
+            if way.by == SPLIT:
+                targets = list(self._imports[way.leg.id].targets) if way.leg.id in self._imports else []
+            else:
+                targets = [way.by] if self._peer_targets.keys() & failover[way.by] else []
+            for target in targets:
+                checked.setdefault(encoded, set()).add(with_port(target, port))
+        checks = []
+        for encoded, ids in checked.items():
+            checks.append(pb.PeerCheck.FromString(encoded))
+            checks[-1].targets.extend(sorted(ids))
+        return checks
 
     def _link_routes(self) -> Iterator[pb.Route]:
         for route in compile_routes(self._chain):
             self._link_mirrors(route)
             whole = self._imports.get(route.splits[0].target) if len(route.splits) == 1 else None
-            if whole and _is_catch_all(route):
+            if whole and _is_catch_all(route) and not self._would_rewrite_checked(route, whole):
                 yield from (_merge_routes(route, peer_route) for peer_route in whole.routes)
                 return
             if any(
@@ -126,9 +151,20 @@ class _Linker:
             ):
                 self._link_splits(route)
             for split in route.splits:
-                if split.target in self._denied:
+                if (SPLIT, split.target) in self._barred:
                     split.target = self._add_dead_end(self._chain.targets[split.target])
             yield route
+
+    def _would_rewrite_checked(self, route: pb.Route, imported: Import) -> bool:
+        """A proxy checks the path that it sends, and our permissions know nothing of a peer's rewrites."""
+        ways = {(way.by, way.leg.id) for way, _, _ in self._access.checked}
+        is_checked = (SPLIT, route.splits[0].target) in ways
+        return is_checked and any(theirs.prefix_rewrite for theirs in imported.routes)
+
+    def _is_usable(self, by: str, key: str) -> bool:
+        """Whether the caller may get to the target by a mirror or by a fail-over."""
+        is_there = key in self._all_imports or not self._chain.targets[key].leg.peer
+        return is_there and (by, key) not in self._barred
 
     def _add_dead_end(self, denied: Target) -> str:
         """Returns the id of an empty target. Another upstream may share the denied one, and use it."""
@@ -137,10 +173,10 @@ class _Linker:
         return leg.id
 
     def _link_mirrors(self, route: pb.Route) -> None:
-        mirrors = [mirror for mirror in route.mirrors if mirror.target not in self._missing]
+        mirrors = [mirror for mirror in route.mirrors if self._is_usable(MIRROR, mirror.target)]
         route.ClearField("mirrors")
         for mirror in mirrors:
-            imported = self._imports.get(mirror.target)
+            imported = self._all_imports.get(mirror.target)
             target = default_target([_catch_all_route(imported)]) if imported else mirror.target
             route.mirrors.add(target=target, ppm=mirror.ppm)
 
@@ -168,9 +204,11 @@ class _Linker:
         ids: list[str] = []
         keys = sorted(node.failover, key=self._round_trip_ms) if node.nearest_first else node.failover
         for key in keys:
-            imported = self._imports.get(key)
+            if not self._is_usable(node.leg.id, key):
+                continue
+            imported = self._all_imports.get(key)
             if imported is None:
-                ids += [] if key in self._missing else [key]
+                ids.append(key)
             elif not node.group or node.group in imported.groups:
                 first = [
                     split.target
@@ -182,7 +220,7 @@ class _Linker:
                 ]
                 ids += [*first, *spare][: max(1, JOINED_FAILOVER_MAX // len(node.failover))]
         unique = list(dict.fromkeys(ids))
-        return unique[:JOINED_FAILOVER_MAX] if self._imports else unique
+        return unique[:JOINED_FAILOVER_MAX] if self._all_imports else unique
 
     def _round_trip_ms(self, key: str) -> int:
         peer = self._peers.get(self._chain.targets[key].leg.peer)

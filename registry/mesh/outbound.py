@@ -7,7 +7,7 @@ from itertools import product
 from typing import NamedTuple
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
-from weft.protocol.features import ROWS, SHEDDING
+from weft.protocol.features import PEER_CHECKS, ROWS, SHEDDING
 from weft.protocol.instance_names import with_instance
 from weft.protocol.peers import qualified
 from weft.protocol.ports import with_port, without_port
@@ -36,11 +36,13 @@ from ..catalog.tables.services import (
     watch_service,
 )
 from ..catalog.tables.virtual_addresses import ADDRESSES, is_dialed_directly
-from ..config_entries.routing import Subset
+from ..config_entries.mesh_wide import Mesh
+from ..config_entries.routing import ServiceResolver, Subset
 from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults, UpstreamConfig
 from ..discovery_chain.chain import Chain, Target
 from ..discovery_chain.compile import compile_chain, instance_chain, peer_chain
 from ..intentions.groups import WATCH_GROUPS
+from ..intentions.match import WATCH_DEFAULTS
 from .absence import has_failed
 from .endpoints import endpoints, has_instance, subset_of
 from .exports import sameness_groups
@@ -50,8 +52,9 @@ from .imports import decode_import, imported_endpoints, path_to_peer
 from .likenesses import filter_digest_of, with_likenesses
 from .linking import LinkedChain, PeerTarget, link_chain
 from .memo import Memo, versioned_resource
-from .peer_denials import denied_peer_targets, services_before
+from .peer_denials import UNRESTRICTED, PeerAccess, peer_access
 from .peer_trust import NO_PEERS, Peers
+from .peer_ways import MIRROR, ways_to_peers
 from .ports import (
     NO_PORTS,
     Ports,
@@ -70,6 +73,7 @@ from .transparent import original_destinations
 
 _TARGET_BYTES = 256  # estimated size of a target without its fail-over list
 _SNI_BYTES = 128  # estimated size of the SNI that we add to an imported endpoint
+_OUTBOUND_FEATURES = frozenset((PEER_CHECKS, ROWS, SHEDDING))
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +120,8 @@ class Outbound(NamedTuple):
 
 
 class OutboundCompiler:
-    def __init__(self, memo: Memo, endpoints_memo: Memo | None = None) -> None:
+    def __init__(self, memo: Memo, default_allow: bool, endpoints_memo: Memo | None = None) -> None:
+        self._default_allow = default_allow
         self._memo = memo
         self._endpoints_memo = endpoints_memo or memo
 
@@ -129,12 +134,12 @@ class OutboundCompiler:
         def make() -> Outbound:
             settings = UpstreamSettings(caller.state, caller.proxy)
             fitted = self.fit_to_budget(caller, settings)
-            result = Outbound({}, fitted.left_out, fitted.spare_bytes, {})
+            result = Outbound({}, [*fitted.left_out, *_lost_ways(fitted)], fitted.spare_bytes, {})
             resources = self._iter_resources(caller, settings, fitted, result)
             result.resources.update((resource.name, resource) for resource in resources)
             return result
 
-        key = (*_cache_key(caller.proxy), SHEDDING in caller.features, ROWS in caller.features)
+        key = (*_cache_key(caller.proxy), caller.features & _OUTBOUND_FEATURES)
         return self._cache_per_state(caller.state, key, make)
 
     def _cache_per_state[T](self, state: State, key: Hashable, make: Callable[[], T]) -> T:
@@ -184,7 +189,7 @@ class OutboundCompiler:
             address = caller.state[ADDRESSES].get((name,)) if proxy.mode else None
             inputs = (caller.cluster, address, caller.state[CONFIG_ENTRIES], linked)
             protocol = self._listener_protocol(caller.state, upstream, linked)
-            of = (upstream, protocol, proxy.mode, proxy.rest_json)
+            of = (upstream, protocol, proxy.mode, proxy.rest_json, _restricted_caller(caller, linked))
             make = partial(_compile_upstream, caller, upstream, linked, protocol)
             yield self._memo.resource(f"upstream/{upstream.name}", of, inputs, make)
             for (key, target), port in product(linked.chain.targets.items(), linked.leads_to):
@@ -297,8 +302,8 @@ class OutboundCompiler:
             for leg in chain.peer_targets:
                 yield watch_imported(leg.peer, leg.service)
                 yield from (WATCH_PEER_GATEWAYS, WATCH_MESH_GATEWAYS, WATCH_PEER_HEALTH)
-                if not upstream.destination_peer:
-                    yield from map(watch_intention_destination, (*services_before(chain, leg), WILDCARD))
+            if chain.peer_targets and not upstream.destination_peer:
+                yield from _access_watch_keys(chain)
 
     def fit_to_budget(self, caller: Caller, settings: UpstreamSettings) -> Fitted:
         """Compiles each upstream's routes, and returns the upstreams that fit the proxy's size limits.
@@ -342,8 +347,27 @@ class OutboundCompiler:
         state = caller.state
         protocol = settings.resolve(row.name, row.destination).protocol
         chain = self._compile_chain(state, caller.cluster, row, protocol)
-        denied = denied_peer_targets(state, caller.proxy.destination_service, row, chain)
-        linked = self._link_imports(state, row.host, chain, peers, denied)
+        link = partial(self._link_for_port, state, row, chain, peers, protocol)
+        linked = link(UNRESTRICTED)
+        if row.destination_peer or not chain.peer_targets:  # no local name leads into a peer
+            return linked
+        source = caller.proxy.destination_service
+        can_check = PEER_CHECKS in caller.features
+        ports = tuple(linked.leads_to)
+        access = self._memo.get(
+            f"peer access/{row.name}",
+            (source, can_check, ports),
+            (chain, state[INTENTIONS], state[CONFIG_ENTRIES], state[SERVICES_WITH_PORTS]),
+            lambda: peer_access(
+                state, source, chain, ports, default_allow=self._default_allow, can_check=can_check
+            ),
+        )
+        return link(access)
+
+    def _link_for_port(
+        self, state: State, row: Upstream, chain: Chain, peers: Peers, protocol: str, access: PeerAccess
+    ) -> LinkedChain:
+        linked = self._link_imports(state, row.host, chain, peers, access)
         if not linked.routes:
             return linked
 
@@ -357,7 +381,7 @@ class OutboundCompiler:
             state[CONFIG_ENTRIES],
             has_instance(state, row.destination),
         )
-        return self._memo.get(f"routed/{row.name}", (protocol, bool(peers), denied), inputs, make)
+        return self._memo.get(f"routed/{row.name}", (protocol, bool(peers), access), inputs, make)
 
     def _upstream_cost(self, caller: Caller, name: str, linked: LinkedChain) -> UpstreamCost:
         state = caller.state
@@ -399,18 +423,16 @@ class OutboundCompiler:
         return self._memo.get(f"chain/{name}", protocol, (cluster, state[CONFIG_ENTRIES]), make)
 
     def _link_imports(
-        self, state: State, name: str, chain: Chain, peers: Peers, denied: frozenset[str]
+        self, state: State, name: str, chain: Chain, peers: Peers, access: PeerAccess
     ) -> LinkedChain:
         imports = {
             leg.id: self._memo.get("import", leg.id, (row,), partial(decode_import, row))
             for leg in chain.peer_targets
-            if leg.peer in peers
-            and leg.id not in denied
-            and (row := state[IMPORTED_SERVICES].get((leg.peer, leg.service)))
+            if leg.peer in peers and (row := state[IMPORTED_SERVICES].get((leg.peer, leg.service)))
         }
         inputs = (chain, peers, *imports.values()) if imports else (chain,)
-        of = (chain.protocol, bool(imports), denied)
-        return self._memo.get(f"linked/{name}", of, inputs, lambda: link_chain(chain, imports, peers, denied))
+        of = (chain.protocol, bool(imports), access)
+        return self._memo.get(f"linked/{name}", of, inputs, lambda: link_chain(chain, imports, peers, access))
 
     def _local_target(
         self, caller: Caller, target: Target, port: str, linked: LinkedChain, settings: UpstreamConfig
@@ -484,6 +506,30 @@ def _cache_key(proxy: Proxy) -> tuple[Hashable, ...]:
     return proxy.destination_service, proxy.upstreams, proxy.mode, proxy.rest_json
 
 
+def _restricted_caller(caller: Caller, linked: LinkedChain) -> str:
+    """Part of a cache key: callers that may use all ways into peers share their upstreams."""
+    return caller.proxy.destination_service if linked.barred or linked.checks else ""
+
+
+def _access_watch_keys(chain: Chain) -> Iterator[WatchKey]:
+    yield from (WATCH_DEFAULTS, watch_intention_destination(WILDCARD))
+    yield watch_config_entry(Mesh.KIND, Mesh.ONLY_NAME)
+    names = {name for way in ways_to_peers(chain, lambda *_: None) for name in way.names}
+    for name in names:
+        yield from (watch_intention_destination(name), watch_service(name))
+        yield from (watch_config_entry(kind.KIND, name) for kind in (ServiceDefaults, ServiceResolver))
+
+
+def _lost_ways(fitted: Fitted) -> dict[str, None]:
+    """Names the fail-overs and splits that a caller does not get, though it may make some calls there."""
+    return {
+        f"upstream/{upstream.name}: {reason} ({qualified(way.leg.service, way.leg.peer)} is left out)": None
+        for upstream, linked in fitted.upstreams
+        for way, reason, is_denied in linked.barred
+        if not is_denied and way.by != MIRROR
+    }
+
+
 def _cache_inputs(state: State, service: str) -> tuple[object, ...]:
     """Returns the objects whose replacement invalidates the cached endpoints of `service`.
 
@@ -554,6 +600,8 @@ def _compile_upstream(
             routes=linked.routes,
             default_target=default_target(linked.routes),
             original_destinations=original_destinations(caller.state, caller.proxy, row, linked.ports),
+            peer_checks=linked.checks,
+            peer_denial=next((barred.reason for barred in linked.barred if barred.way.by != MIRROR), ""),
         )
     )
 

@@ -15,8 +15,6 @@ from .exports import export_gateways, is_exported
 from .imports import PeerPath, path_to_peer
 from .linking import LinkedChain
 from .outbound import Caller
-from .peer_denials import denied_peer_targets
-from .ports import parse_upstream_name
 from .settings import UpstreamSettings, gateway_mode
 
 
@@ -56,14 +54,13 @@ def explain_peer_targets(
     caller: Caller, upstream: str, linked: LinkedChain, settings: UpstreamSettings
 ) -> list[PeerTargetStatus]:
     result = []
-    source = caller.proxy.destination_service
-    denied = denied_peer_targets(caller.state, source, parse_upstream_name(upstream), linked.chain)
+    barred = {way.leg.id: reason for way, reason, _ in linked.barred}
     for leg in linked.chain.peer_targets:
         mode = gateway_mode(settings.resolve(upstream, qualified(leg.service, leg.peer)))
         path = path_to_peer(caller.state, leg.peer, mode)
         trouble = _peering_problem(caller, leg.peer) or _import_problem(caller, linked, leg) or path.trouble
-        if leg.id in denied:
-            trouble = f"an intention of this cluster denies {source}; see `weft intention match`"
+        if leg.id in barred:
+            trouble = f"{barred[leg.id]}; see `weft intention match`"
         result.append(PeerTargetStatus(leg.id, leg.service, leg.peer, path, trouble))
     return result
 

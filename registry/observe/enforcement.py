@@ -35,6 +35,7 @@ from ..mesh.gateways.egress_links import find_egress_link, replicas_of
 from ..mesh.narrowing import rules_index
 from ..peering.links import PeerLinks
 from ..peering.outbox import TRUST
+from .crossing_callers import crossing_callers
 from .proxies import Proxies, ProxyStatus
 
 WAIT_S = 2.0
@@ -82,7 +83,9 @@ async def await_enforcement(
     shared_at = min(as_of, state.index_of(WATCH_ACL))
     sharing = [link for link in state[PEER_LINKS].values() if link.name in loss.peers]
     enforcers: dict[str, _Enforcer] = {}
-    found = chain(_enforcers(state, loss), _verifiers(state, loss.revoked, revoked_at, default_allow))
+    found = chain(
+        _enforcers(state, loss, default_allow), _verifiers(state, loss.revoked, revoked_at, default_allow)
+    )
     for enforcer in filter(None, await collect_in_slices(found)):
         key = enforcer.row.instance_key
         enforcers[key] = max(enforcer, enforcers.get(key, enforcer), key=lambda rival: rival.needed_index)
@@ -113,7 +116,7 @@ async def await_enforcement(
         pause_s = min(2 * pause_s, PAUSE_MAX_S)
 
 
-def _enforcers(state: State, loss: Loss) -> Iterator[_Enforcer | None]:
+def _enforcers(state: State, loss: Loss, default_allow: bool) -> Iterator[_Enforcer | None]:
     """Yields the proxies of the loss's services, and None for other rows, so that the caller can pause."""
     if WILDCARD in loss.services:
         for row in state[SERVICES].values():
@@ -127,6 +130,11 @@ def _enforcers(state: State, loss: Loss) -> Iterator[_Enforcer | None]:
         gateways = (row for row in state[SERVICES_BY_NAME].prefix((service,)) if row.kind in GATEWAY_KINDS)
         needed += (_Enforcer(row, loss.at_index or state.index) for row in gateways)
         yield from (enforcer if _may_run(state, enforcer.row) else None for enforcer in needed)
+        for caller in crossing_callers(state, service, default_allow):
+            if caller is None or not _may_run(state, caller.row):
+                yield None
+            else:
+                yield _Enforcer(caller.row, min(caller.since_index, loss.at_index or state.index))
 
 
 def _verifiers(

@@ -169,6 +169,16 @@ class PathPolicy:
 
 
 @dataclass(frozen=True, slots=True)
+class PeerCheck:
+    """The permissions of the intention `name`, for our requests to `targets`, which may end in a peer."""
+
+    targets: tuple[str, ...]
+    name: str
+    permissions: tuple[Permission, ...]
+    paths: PathPolicy
+
+
+@dataclass(frozen=True, slots=True)
 class ExtAuthz:
     """An external authoriser, which the proxy calls as `upstream`."""
 

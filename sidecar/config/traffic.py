@@ -5,6 +5,7 @@
 
 from dataclasses import dataclass, field
 from enum import Enum
+from typing import TYPE_CHECKING
 
 from weft.identity.spiffe import SpiffeId
 from weft.protocol.instance_names import service_of
@@ -12,6 +13,9 @@ from weft.protocol.peers import qualified
 from weft.protocol.ports import split_port, with_port
 from weft.proxy_rules.matches import TextKind
 from weft.proxy_rules.targets import EJECTION_FAILURES, EJECTION_OFF, PENDING_DEFAULT
+
+if TYPE_CHECKING:
+    from .admission import PeerCheck
 
 
 class Protocol(Enum):
@@ -325,6 +329,8 @@ class Upstream:
     default_target: str  # the id of the main target, which gets plain TCP unless the last route splits
     protocol: Protocol = Protocol.HTTP2
     original_destinations: tuple[str, ...] = ()  # redirected connections to these addresses use this upstream
+    peer_checks: tuple[PeerCheck, ...] = ()
+    peer_denial: str = ""  # why our intentions keep some targets in peers from this caller
 
     @property
     def destination(self) -> str:

@@ -26,12 +26,14 @@ from .header_edits import HeaderEditor
 from .instance_health import InstanceHealth
 from .match import Matcher
 from .multi_value import OnAmbiguity
+from .peer_checks import checkers_by_target
 from .routing import SPLIT_SALT, RouteRule
 from .selection import select
 from .tokens import needs_remote_keys
 from .verdicts import lacking_key_sets
 
 LOOPBACK = "127.0.0.1"  # where the application calls from
+_ONLY_HTTP = "its rules accept only HTTP requests; declare the Protocol"
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,6 +167,24 @@ def _explain_splits(rule: RouteRule, head: Head, key: int | None) -> Iterator[Ex
         yield ExplainedSplit(split.weight / total, key is not None, split.target, sent)
 
 
+def explain_peer_checks(
+    upstream: Upstream, target: str, fields: Sequence[Field]
+) -> InboundExplanation | None:
+    """Returns the refusal of the caller's own sidecar, if the request fails a check on its way to a peer."""
+    checker = checkers_by_target(upstream.peer_checks).get(target)
+    if checker is None:
+        return None
+    head = request_head(tuple(fields))
+    if head.method == b"CONNECT":
+        return InboundExplanation(RefusalKind.DENIED, _ONLY_HTTP, "")
+    result = checker.refusal(head)
+    return (
+        InboundExplanation(result.refused, result.reason, result.head.path.decode("latin-1"))
+        if result
+        else None
+    )
+
+
 # --- targets and instances ---
 
 
@@ -291,9 +311,7 @@ def explain_inbound(
     result = admit_request(verdict, head, name, wall, admission.paths, depends_on_path(admission))
     path = result.head.path.decode("latin-1")
     if verdict.allowed and head.method == b"CONNECT" and inbound.parsed_only:
-        return InboundExplanation(
-            RefusalKind.DENIED, "its rules accept only HTTP requests; declare the Protocol", path
-        )
+        return InboundExplanation(RefusalKind.DENIED, _ONLY_HTTP, path)
     if result.refused is not None:
         findings = result.request_verdict.findings if result.request_verdict else ()
         is_unknown = result.refused is RefusalKind.UNPROVEN and needs_remote_keys(lacking_key_sets(findings))

@@ -21,7 +21,7 @@ from ..h2.block import Head
 from ..h2.errors import StreamFault
 from .admit import RefusalKind
 from .compile import compile_snapshot
-from .explain import InboundExplanation, build_request, explain_inbound, explain_outbound
+from .explain import InboundExplanation, build_request, explain_inbound, explain_outbound, explain_peer_checks
 from .explain_document import Json, inbound_json, outbound_json
 from .explain_filters import describe_sidecar
 from .explain_gateways import (
@@ -199,6 +199,8 @@ class Explainer:
             to = result.statuses[spread.instead].target if spread.instead else spread.target
             if without_port(to.id) in abroad or to.peer:
                 arrival = _peer_decision_hint(source, to.service, to.peer, to.id)
+                if refusal := explain_peer_checks(upstream, target, fields):
+                    arrival = inbound_json(refusal, {})
             else:
                 identity = caller.snapshot.identity
                 arrival = self._explain_inbound(identity, to.service, fields, to.port, to.subset)

@@ -17,6 +17,7 @@ from ..config.admission import (
     ExtAuthz,
     JwtProvider,
     PathPolicy,
+    PeerCheck,
     Permission,
     ProviderClaims,
     RemoteKeys,
@@ -26,12 +27,13 @@ from ..config.admission import (
     UnderscoreAction,
 )
 from ..config.snapshot import Address, AppPolicy, Inbound, Rule
+from ..config.traffic import Protocol
 from .faults import parse_fault
 from .match import match_of
 from .rate_limit import parse_limit
 from .targets import parse_health_check
-from .upstreams import PROTOCOLS
 
+PROTOCOLS = dict(enumerate(Protocol))  # in the order of the protobuf enum
 _SKEW_S = 30.0
 _SLASHES = dict(enumerate(EscapedSlashes))  # in the order of the protobuf enum
 _UNDERSCORED = dict(enumerate((UnderscoreAction.ALLOW, *UnderscoreAction)))
@@ -115,6 +117,12 @@ def _parse_rule(rule: mesh_pb2.Intentions.Rule) -> Rule:
         ),
         jwt=parse_requirement(rule.jwt),
     )
+
+
+def parse_peer_check(message: mesh_pb2.PeerCheck) -> PeerCheck:
+    rule = _parse_rule(message.rule)
+    paths = _parse_path_policy(message.normalization)
+    return PeerCheck(tuple(message.targets), rule.name, rule.permissions, paths)
 
 
 def parse_ext_authz(message: mesh_pb2.ExtAuthz) -> ExtAuthz | None:

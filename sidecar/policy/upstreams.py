@@ -4,10 +4,9 @@ from collections.abc import Iterator
 
 from weft.pb.mesh.v1 import mesh_pb2
 
-from ..config.traffic import Address, Protocol, Upstream
+from ..config.traffic import Address, Upstream
+from .inbound import PROTOCOLS, parse_peer_check
 from .routes import parse_route
-
-PROTOCOLS = dict(enumerate(Protocol))  # in the order of the protobuf enum
 
 
 def parse_upstream(name: str, upstream: mesh_pb2.Upstream) -> Upstream:
@@ -18,6 +17,8 @@ def parse_upstream(name: str, upstream: mesh_pb2.Upstream) -> Upstream:
         default_target=upstream.default_target,
         protocol=PROTOCOLS[upstream.protocol],
         original_destinations=tuple(upstream.original_destinations),
+        peer_checks=tuple(map(parse_peer_check, upstream.peer_checks)),
+        peer_denial=upstream.peer_denial,
     )
 
 

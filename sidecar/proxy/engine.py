@@ -50,6 +50,7 @@ from .listener_set import INBOUND, ListenerSet, ListenerSpec
 from .mesh_tls import ChooseManager, ServerTls
 from .mirror import MirrorSender
 from .outbound import OutboundManager
+from .peer_checks import end_denied_calls
 from .peer_connector import PeerConnector
 from .peer_pool import PeerPool
 from .plaintext import PlaintextListeners
@@ -156,6 +157,7 @@ class Engine:
     def swap_snapshot(self, snapshot: Snapshot) -> None:
         """Serves another configuration from now on. Listeners that are new are bound in the background."""
         close_misrouted(self.outbound, self.snapshot, snapshot)
+        end_denied_calls(self._caller_exchanges(), self.snapshot, snapshot, self.pools)
         self.snapshot = snapshot
         self._apply(snapshot)
         connection_checks.drop_revoked(self._tls_connections(), snapshot)

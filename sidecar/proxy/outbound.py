@@ -7,11 +7,13 @@ from functools import partial
 
 from weft.probing.grpc_health import CHECK
 from weft.protocol.peers import split_qualified
+from weft.proxy_rules.headers import REBASING
 
 from ..config.snapshot import Upstream
-from ..config.traffic import Protocol, Route, Split
+from ..config.traffic import NO_EDITS, HeaderEdits, Protocol, Route, Split
 from ..errors import NoRoute
 from ..h2.block import Field, Head
+from ..h2.fields import unrouted_request_head
 from ..h2.outbox import Outbox
 from ..h2.placement import missing_from_head, path_prefix_keys
 from ..policy.failures import policy_for_method
@@ -22,6 +24,7 @@ from ..policy.hedging import RecentAnswers
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.match import Matcher
 from ..policy.normalize import full_head
+from ..policy.peer_checks import PeerChecker, checkers_by_target
 from ..policy.pins import Pin
 from ..policy.retry import NO_POLICY, RetryBudget
 from ..policy.routing import LEAVES_PREFIX, SPLIT_SALT, RouteRule
@@ -32,9 +35,10 @@ from .connection_manager import ConnectionManager, is_grpc
 from .cuts import report_cut
 from .detect import DetectedProtocol
 from .downstream import Downstream
-from .exchange import SENT_AS_HTTP1, Exchange, Plan, count_call
+from .exchange import SENT_AS_HTTP1, Exchange, Plan, count_call, reply_locally
 from .http1_downstream import Http1Downstream
 from .mirror import MirrorSender
+from .peer_checks import NOT_PARSED, send_if_permitted, verdicts_for
 from .pinned import send_pinned
 from .pool import Pool
 from .request_state import request_state_of, set_deadline
@@ -48,6 +52,7 @@ from .tcp import TcpDownstream
 
 _NO_ROUTE = LOCAL_REPLIES[NoRoute]
 _HTTP2 = (Protocol.HTTP2, Protocol.GRPC)
+_NO_REBASING = HeaderEdits(remove=tuple(sorted(map(bytes.decode, REBASING))))
 
 Send = Callable[[Exchange], None]
 
@@ -110,6 +115,7 @@ class OutboundManager(ConnectionManager):
         self._health = health
         self._answers = RecentAnswers()
         self._configured: object = None
+        self._checkers: dict[object, PeerChecker] = {}  # by pool
         self._protocol = Protocol.HTTP2
         self._parsed_only = False  # some route matches on HTTP requests, so non-HTTP callers are refused
         self._unrouted = telemetry.series(self.direction, source, pool.name)
@@ -156,6 +162,8 @@ class OutboundManager(ConnectionManager):
         self.pool = pools[upstream.default_target]
         self.authority = split_qualified(upstream.destination)[0].encode()
         self._protocol = upstream.protocol
+        checkers = checkers_by_target(upstream.peer_checks)
+        self._checkers = {pools[target]: checkers[target] for target in checkers.keys() & pools.keys()}
         self._parsed_only = any(route.match is not None for route in upstream.routes)
         self._unrouted = self.telemetry.series(
             self.direction, self._source, upstream.destination, "", upstream.default_target
@@ -191,7 +199,11 @@ class OutboundManager(ConnectionManager):
             self.telemetry.series(
                 self.direction, self._source, upstream.destination, route.name, split.target
             ),
-            make_editor(route.request_headers, split.request_headers),
+            make_editor(
+                route.request_headers,
+                split.request_headers,
+                _NO_REBASING if pool in self._checkers else NO_EDITS,
+            ),
             make_editor(route.response_headers, split.response_headers),
         )
 
@@ -223,16 +235,24 @@ class OutboundManager(ConnectionManager):
         `source` identifies the caller for hashing. `extra` is sent after the fields of `head`.
         """
         fields = (*head.fields, *extra)
-        send = send_pinned if is_pinned else _send
+        send: Send = send_pinned if is_pinned else _send
+        if self._checkers:
+            send = partial(self._send_unless_checked, send)
         if self._routes and len(self._routes[-1].splits) > 1:
             route = self._routes[-1]
             plans = [Plan(fields, split.pool, split.series, False, False) for split in route.splits]
             plans[0].on_request = partial(self._send_to_split, route, plans, source, send)
             return plans[0]
         plan = Plan(fields, self.pool, self._unrouted, grpc=False, head_only=False)
-        if (key := hash_connection(self.pool.hash, source)) is not None or is_pinned:
+        if (key := hash_connection(self.pool.hash, source)) is not None or send is not _send:
             plan.on_request = partial(_send_hashed, key, send)
         return plan
+
+    def _send_unless_checked(self, send: Send, exchange: Exchange) -> None:
+        if exchange.plan.pool in self._checkers:
+            reply_locally(exchange, NOT_PARSED)
+        else:
+            send(exchange)
 
     def _send_to_split(
         self, route: CompiledRoute, plans: Sequence[Plan], source: str, send: Send, exchange: Exchange
@@ -283,13 +303,15 @@ class OutboundManager(ConnectionManager):
                 plan.http1_fields = (*plan.fields, SENT_AS_HTTP1)
         send = self._health_answerer(conn, head, plans)
         if send and head.path == WATCH and conn.manager is self:
-            plans[0].on_request = partial(_start_watch, send)
+            plans[0].on_request = partial(_start_watch, self._with_checks(plans, send))
             return plans[0]
         if conn in self.pins:
             send = send_pinned
         elif send is None and self._health and (unfit := self._health.unfit_for(conn)):
             plans = replace_unfit_splits(plans, unfit)
             send = partial(send_to_fit_instance, unfit)
+        if any(plan.pool in self._checkers for plan in plans):
+            send = self._with_checks(plans, send or _send)
         if send or timeout_s or len(plans) > 1 or not compiled.is_plain():
             plans[0].on_request = RouteAction(
                 compiled.rule,
@@ -303,6 +325,12 @@ class OutboundManager(ConnectionManager):
                 send,
             )
         return plans[0]
+
+    def _with_checks(self, plans: Sequence[Plan], send: Send) -> Send:
+        """Returns `send`, behind the permissions that hold on the way to a peer."""
+        checked = (plan for plan in plans if plan.pool in self._checkers)
+        verdicts = {plan: verdicts_for(self._checkers[plan.pool], plan) for plan in checked}
+        return partial(send_if_permitted, verdicts, send) if verdicts else send
 
     def _health_answerer(
         self, conn: Downstream, head: Head, plans: Sequence[Plan]
@@ -348,6 +376,8 @@ class OutboundManager(ConnectionManager):
     ) -> Plan:
         if split.request is not None:
             fields = split.request.edit_fields(fields)
+        if checker := self._checkers.get(split.pool):
+            fields = checker.normalize(unrouted_request_head(fields)).fields
         plan = Plan(fields, split.pool, split.series, is_grpc(head), head.method == b"HEAD")
         plan.uses_grpc_timeout = plan.grpc
         plan.answers = self._answers if plan.grpc else None

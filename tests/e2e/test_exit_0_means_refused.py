@@ -1,13 +1,15 @@
 """A seed draws writes that take access away, and give it back, with one machine cut off and one shut down.
 
 Exit 0 means that the probe is refused wherever it passed. A grant never waits, and nothing names the machine
-that is off. A probe goes straight to a sidecar or an agent, as a thief's would.
+that is off. A probe goes straight to a sidecar or an agent, as a thief's would. One of a fail-over
+goes through its caller's sidecar to a peer.
 """
 
 import json
 import random
 import sys
 from collections.abc import Callable
+from itertools import product
 from typing import NamedTuple
 
 import pytest
@@ -17,10 +19,19 @@ from tests.support.machines.hosts import lan
 from tests.support.refusals import id_in
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.peer("iptables")]
 
 PORTS = {"orders": 9001, "stock": 9002}
 RUNS_ON = {"orders": ("well", "cut", "off"), "stock": ("well", "off")}  # a token of that name is used there
+CALLER_OF = {"orders": "clerk", "stock": "teller"}  # runs beside that service, and calls the peer
+FAR = {"Service": "far", "Peer": "west"}
+INTO_PEER = {
+    "spare": {"Kind": "service-resolver", "Failover": {"*": {"Targets": [FAR]}}},
+    "split": {"Kind": "service-splitter", "Splits": [{"Weight": 100, **FAR}]},
+}
+UPSTREAMS = {
+    f"{caller}-{way}": 9100 + at for at, (caller, way) in enumerate(product(CALLER_OF.values(), INTO_PEER))
+}
 READS_AGENT = 'agent_prefix "" { policy = "read" }'
 HIDES_AGENTS = "".join(f' agent "{name}" {{ policy = "deny" }}' for name in RUNS_ON["orders"])
 ONLY_DOCS = [{"Action": "allow", "HTTP": {"PathPrefix": "/docs"}}]
@@ -51,14 +62,16 @@ class Mesh:
     def __init__(self, network):
         self.server = network.host("east")
         self.hosts = {name: network.host(name) for name in RUNS_ON["orders"]}
+        self.peer = network.host("west")
         self.ports, self._at_off = {}, []
 
     def start(self):
         server = self.server
-        server.start(f"weft server --init --data-dir data --bind {server.address}")
-        token = wait(server.path("/root/data/keys/management.token").read_text, "the token").strip()
+        for host in server, self.peer:
+            host.start(f"weft server --init --data-dir data --bind {host.address}")
+            token = wait(host.path("/root/data/keys/management.token").read_text, "the token").strip()
+            host.variables = {"WEFT_HTTP_TOKEN": token}
         join = wait(server.path("/root/data/keys/agents.join").read_text, "the keys")
-        server.variables = {"WEFT_HTTP_TOKEN": token}
         for host in self.hosts.values():
             host.variables = server.variables
             host.write("/root/join", join)
@@ -73,6 +86,22 @@ class Mesh:
                 self._start(
                     host, service, f"run --service {service} --port {PORTS[service]} -- {application}"
                 )
+                caller = CALLER_OF[service]
+                upstreams = (f"--upstream {it}={port}" for it, port in UPSTREAMS.items() if caller in it)
+                self._start(host, caller, f"sidecar --service {caller} {' '.join(upstreams)}")
+        self._start_peer()
+
+    def _start_peer(self):
+        west = self.peer
+        token = wait(lambda: api(west, "POST", "peering/token", {"PeerName": "east"}), "the peer's leader")
+        api(self.server, "POST", "peering/establish", {"PeerName": "west", **token})
+        exported = [{"Name": "far", "Consumers": [{"Peer": "east"}]}]
+        allowed = [{"Name": "*", "Peer": "east", "Action": "allow"}]
+        api(west, "PUT", "config", {"Kind": "exported-services", "Services": exported})
+        api(west, "PUT", "config", {"Kind": "service-intentions", "Name": "far", "Sources": allowed})
+        self._start(
+            west, "far", f"run --service far --port 9001 -- {sys.executable} -m http.server -b 127.0.0.1 9001"
+        )
 
     def _start(self, host, name, words):
         child = host.start(f"echo $$ > {name}.pid && exec weft {words}")
@@ -85,7 +114,8 @@ class Mesh:
             off.run(f"kill $(cat {name}.pid)")
             child.wait(60)
         off.power_off()
-        self.hosts["cut"].cut()
+        cut = self.hosts["cut"].address  # it still reaches the peer
+        self.server.run(f"iptables -A INPUT -s {cut} -j DROP && iptables -A OUTPUT -d {cut} -j DROP")
 
     def put(self, **entry):
         return api(self.server, "PUT", "config", entry)
@@ -146,6 +176,27 @@ def ways_of_calls(mesh, service):
         ("stranger", f"intention create --deny '*' {service}", f"intention delete '*' {service}"),
     ):
         yield Way(take, give, mesh.calls(caller, service), RUNS_ON[service])
+
+
+def ways_into_peer(mesh, service):
+    """The names have no instance here, so each call that passes is served by the peer."""
+    caller = CALLER_OF[service]
+    for way, routing in INTO_PEER.items():
+        name = f"{caller}-{way}"
+        mesh.put(Name=name, **routing)
+        entry = {"Kind": "service-intentions", "Name": name}
+        mesh.put(**entry, Sources=[{"Name": caller, "Action": "allow"}])
+        narrow = mesh.file(f"{name}.json", **entry, Sources=[{"Name": caller, "Permissions": ALL_BUT_ADMIN}])
+
+        def passes(host, port=UPSTREAMS[name]):
+            return status_of(host, f"127.0.0.1:{port}/admin") == 404  # the application's answer
+
+        for take in (
+            f"intention delete {caller} {name}",
+            f"intention update --deny {caller} {name}",
+            f"config write {narrow}",
+        ):
+            yield Way(take, f"intention create --replace {caller} {name}", passes, RUNS_ON[service])
 
 
 def ways_of_rights(mesh, user):
@@ -212,6 +263,7 @@ def test_exit_0_means_that_the_probe_is_refused_everywhere(tmp_path, seed):
         mesh = Mesh(network)
         mesh.start()
         ways = [way for name in RUNS_ON for way in (*ways_of_calls(mesh, name), *ways_of_rights(mesh, name))]
+        ways += (way for name in RUNS_ON for way in ways_into_peer(mesh, name))
         ways.append(way_of_paths(mesh))
         for way in ways:
             for host in (mesh.hosts[name] for name in way.places):

@@ -482,6 +482,7 @@ def test_rows_of_a_peer_lead_there(dev, web):
         assert ask(web.view, "/v1/health/service/pay?dc=north").status == 500
         assert ask(web.view, "/v1/health/service/pay?passing").json == []
         failover = {"*": {"Targets": [{"Peer": "west"}]}}
+        dev.intention("web", "pay", "allow")
         dev.ok("PUT", "/v1/config", {"Kind": "service-resolver", "Name": "pay", "Failover": failover})
         eventually(lambda: name_at(find(web.view, "pay")) == "pay", "the fail-over's row leads there")
         with meshed(west, "pay"):

@@ -121,10 +121,12 @@ async def test_undoing_intention_keeps_jwt_requirement_added_later(weft):
 
 
 @pytest.mark.parametrize("destination", ["orders", "*"])
-async def test_only_default_deny_warns_that_route_to_peer_bypasses_it(weft, destination):
-    way = "lead to orders@west, where the default does not deny"
+async def test_only_default_deny_warns_that_redirect_to_peer_bypasses_it(weft, destination):
+    way = "leads to orders@west, where the default does not deny"
     await weft("config", "write", TO_WEST)
-    await weft("config", "write", default("deny"))
+    assert way not in await weft("config", "write", default("deny"))
+    assert way not in await weft("intention", "check", "web", "orders", code=2)
+    await weft("config", "write", entry("resolver", Redirect={"Peer": "west"}))
     assert way in await weft("intention", "check", "web", "orders", code=2)
     assert way not in await weft("intention", "create", "--deny", "web", destination)
     assert way not in await weft("intention", "check", "web", "orders", code=2)

@@ -9,6 +9,7 @@ from .transparent import TRANSPARENT
 SHEDDING = "shedding"  # as a caller, it does not take a shed call for a failure of the instance
 METHOD_REPORTS = "method-reports"  # it reports gRPC methods by caller, and the faults that it injects
 METRICS = "metrics"  # it answers the scrapes that an agent or a server relays
+PEER_CHECKS = "peer-checks"  # it obeys `Upstream.peer_checks`; sidecars before 0.7.0 do not
 
 APP_METRICS = "app-metrics"  # the sidecar has --metrics-path, and so answers scrapes of its application
 
@@ -20,6 +21,6 @@ HEARTBEATS = "heartbeats"  # the server may send heartbeats between deltas
 ONE_HEARTBEAT = "one-heartbeat"  # one for all streams of its connection that have this feature is enough
 SERVERS = "servers"  # the server may announce the servers' addresses between deltas
 
-SIDECAR_FEATURES = frozenset((TRANSPARENT, SHEDDING, METHOD_REPORTS, METRICS))
+SIDECAR_FEATURES = frozenset((TRANSPARENT, SHEDDING, METHOD_REPORTS, METRICS, PEER_CHECKS))
 XDS_FEATURES = frozenset[str]()
 """The features of an agent that subscribes for an xDS client."""

@@ -69,7 +69,10 @@ def check_app_settings(proxy: pb.Proxy) -> None:
     require(not 0 < proxy.max_buffered_mb < BUFFERED_MB_MIN, f"max_buffered_mb is below {BUFFERED_MB_MIN}")
     silence_ms = proxy.keep_alive_timeout_ms
     require(not 0 < silence_ms < SILENCE_MS_MIN, f"keep_alive_timeout_ms is below {SILENCE_MS_MIN}")
-    paths = proxy.normalization
+    _check_normalization(proxy.normalization)
+
+
+def _check_normalization(paths: pb.PathNormalization) -> None:
     values.check_enum("normalization", paths.escaped_slashes, paths.EscapedSlashes.values())
     values.check_enum("normalization", paths.underscored_headers, paths.UnderscoredHeaders.values())
 
@@ -135,6 +138,11 @@ def check_intention(rule: pb.Intentions.Rule, providers: Container[str]) -> None
     for permission in rule.permissions:
         check_match(permission.match)
         check_jwt(permission, providers)
+
+
+def check_peer_check(check: pb.PeerCheck) -> None:
+    check_intention(check.rule, providers=())
+    _check_normalization(check.normalization)
 
 
 def check_guards(intentions: pb.Intentions, providers: Container[str]) -> None:

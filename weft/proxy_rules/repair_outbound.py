@@ -6,7 +6,8 @@ from functools import partial
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from . import targets, values
-from .report import LAST_GOOD, LEFT_OUT, Report, validation_error
+from .inbound import check_peer_check
+from .report import DENIES, LAST_GOOD, LEFT_OUT, Report, validation_error
 from .routes import ALL, check_route, targets_of
 from .values import Unusable, require
 
@@ -135,6 +136,10 @@ class Outbound:
                 self._report.add(where, why, LEFT_OUT)
         upstream.ClearField("routes")
         upstream.routes.extend(routes)
+        for check in upstream.peer_checks:
+            if not self._report.validate(f"{resource.name}: permissions", DENIES, check_peer_check, check):
+                check.rule.ClearField("permissions")
+                check.ClearField("normalization")
 
 
 def last_good_route(bad: pb.Route, old: Sequence[pb.Route], new: Sequence[pb.Route]) -> pb.Route | None:

@@ -33,7 +33,7 @@ from ...config_entries.service_intentions import (
 from ...filter import rows as filter_rows
 from ...intentions import match as matching
 from ...intentions.port_denial import deny_ports
-from ...mesh.access import access_watch_keys, guarded_ports, guards_between, peer_targets
+from ...mesh.access import access_watch_keys, guarded_ports, guards_between, redirect_targets
 from ...mesh.permissive import describe_opening, is_permissive
 from ...observe.traffic import compute_in_slices
 from ...replica.attempts import rely_on
@@ -272,8 +272,8 @@ def _guard_notes(
         if not decision.intention and matching.default_action(state, destination, allow) == AUDIT:
             yield "only audit mode lets these calls pass"
     elif not (decision.intention or split_qualified(source)[1]):
-        for target in peer_targets(state, destination):
-            yield f"routes or fail-over lead to {target}, where the default does not deny {source}"
+        for target in redirect_targets(state, destination):
+            yield f"a redirect leads to {target}, where the default does not deny {source}"
 
 
 @ROUTES.add(

@@ -15,7 +15,7 @@ from ...config_entries.service_intentions import DefaultIntention, ServiceIntent
 from ...discovery_chain.validate import ROUTING, affected_services
 from ...intentions.groups import expand_groups
 from ...intentions.match import check
-from ...mesh.access import NOT_EXPORTED, guarded_ports, guards_between, peer_targets
+from ...mesh.access import NOT_EXPORTED, guarded_ports, guards_between, redirect_targets
 from ...mesh.exports import consumers, sameness_groups
 from ...mesh.inbound import port_rules
 from ...mesh.permissive import is_permissive
@@ -33,7 +33,7 @@ def diff_services(states: States, guarding: Guarding, default_allow: bool) -> It
     if guarding[Guards.EXPORT]:
         yield from _new_exports(states)
     for service, sources in _affected_callers(states, guarding).items():
-        peers = peer_targets(states.after, service)
+        peers = redirect_targets(states.after, service)
         callers = sources if sources is not None else _callers(states, service)
         for caller in sorted(callers):
             yield from _diff_caller(states, caller, service, peers, default_allow)
@@ -148,7 +148,7 @@ def _diff_caller(
         is_newly_by_default = has_denial(new) and not now and (was or not has_denial(old))
         if is_local and is_newly_by_default:  # a written deny holds there too
             for peer in peers:
-                text = f"routes or fail-over lead to {peer}, where the default does not deny"
+                text = f"a redirect leads to {peer}, where the default does not deny"
                 found[port].append(allows._replace(level=Level.WARNING, text=text, opposite=""))
     return _findings_by_port(found)
 

@@ -54,6 +54,7 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
             site.export()
             targets = [{"Service": "orders", "Peer": site.peer}, {"Service": "orders"}]
             site.entry("service-resolver", "abroad-first", Failover={"*": {"Targets": targets}})
+            site.entry("service-intentions", "abroad-first", Sources=[{"Name": "web", "Action": "allow"}])
             site.retry("abroad-first")
         when_agreed(east, west)
         yield east, west

@@ -142,6 +142,7 @@ class ClusterBehindNat(clusters_on_hosts.ClusterOnHosts):
     def start_callers(self) -> None:
         targets = [{"Peer": "west"}, {"Peer": "north"}]
         self.entry("service-resolver", "orders", Failover={"*": {"Targets": targets}})
+        self.entry("service-intentions", "orders", Sources=[{"Name": "web", "Action": "allow"}])
         sidecar = f"sidecar --service web --id web-sidecar --upstream orders={CALLERS['sidecar']}"
         self._start(self.server, "sidecar", f"{sidecar} --token-file management.token")
         proxy = {"Upstreams": [{"DestinationName": "orders", "LocalBindPort": CALLERS["envoy"]}]}

@@ -155,6 +155,7 @@ def test_envoy_failover_to_peer_uses_peers_gateway_and_ca_roots():
     east, west = joined()
     west.gateway("10.2.0.1")
     east.sync(west)
+    east.put("service-intentions", Sources=[{"Name": "web", "Action": "allow"}])
     east.put("service-resolver", Failover={"*": {"Targets": [{"Peer": "west"}]}})
     made = xds(east)
     assert hosts(made, HOME) == [(0, "10.1.0.1"), (0, "10.1.0.2"), (1, "10.2.0.1"), (1, "10.2.0.1")]

@@ -30,6 +30,7 @@ def test_each_peer_instance_is_separate_envoy_endpoint_via_local_gateway():
     north.gateway("10.3.0.1")
     east.gateway("10.1.9.9")
     east.sync(north)
+    east.put("service-intentions", Sources=[{"Name": "web", "Action": "allow"}])
     east.put("service-resolver", Failover={"*": {"Targets": [{"Peer": "west"}, {"Peer": "north"}]}})
     made = xds(east)
     abroad = [(at, it) for at, it in endpoints_of(made, HOME) if at]
@@ -77,6 +78,7 @@ def test_dns_lookup_includes_ipv6_while_peering_is_down():
 def test_ejection_time_is_short_with_peer_failover():
     east, _ = sites("10.2.0.1")
     assert cluster_of(xds(east), HOME).outlier_detection.base_ejection_time.seconds == 30
+    east.put("service-intentions", Sources=[{"Name": "web", "Action": "allow"}])
     east.put("service-resolver", Failover={"*": {"Targets": [{"Peer": "west"}]}})
     assert cluster_of(xds(east), HOME).outlier_detection.base_ejection_time.seconds == 5
 
@@ -84,6 +86,7 @@ def test_ejection_time_is_short_with_peer_failover():
 @pytest.mark.invariant("failover")
 def test_only_stale_imports_get_health_checks_and_fallback_host():
     east, west = sites("10.2.0.1")
+    east.put("service-intentions", Sources=[{"Name": "web", "Action": "allow"}])
     east.put("service-resolver", Failover={"*": {"Targets": [{"Peer": "west"}]}})
     any_name = east.sidecar().targets[WEST].sni
     assert any_name not in {it.hostname for _, it in endpoints_of(xds(east), HOME)}
@@ -119,6 +122,7 @@ def test_envoy_keepalive_pings_are_disabled_if_upstream_may_be_proxyless_grpc():
     east.sync(west)
     home, abroad = (cluster_of(xds(east), it) for it in (HOME, WEST))
     assert not pings_s(home) and home.upstream_bind_config.socket_options and pings_s(abroad)
+    east.put("service-intentions", Sources=[{"Name": "web", "Action": "allow"}])
     east.put("service-resolver", Failover={"*": {"Targets": [{"Peer": "west"}]}})
     assert not pings_s(cluster_of(xds(east), HOME))
     fall_sick(east, 1, 2)

@@ -116,6 +116,27 @@ async def test_command_names_an_absent_proxy_and_exits_with_6(weft, tmp_path, wo
             assert (result, ABSENT in lines) == (code, is_named)
 
 
+@pytest.mark.parametrize(
+    ("routing", "words", "is_named"),
+    [
+        ({"Failover": {"*": {"Targets": [{"Peer": "west"}]}}}, "intention delete web orders", True),
+        ({"Failover": {"*": {"Targets": [{"Peer": "west"}]}}}, "intention delete jobs orders", False),
+        ({"Redirect": {"Peer": "west"}}, DENY, True),
+        ({"ConnectTimeout": "3s"}, "intention delete web orders", False),
+    ],
+)
+async def test_caller_must_confirm_a_denial_of_a_name_that_leads_into_a_peer(weft, routing, words, is_named):
+    async with running_registry(default_allow=False) as client:
+        await client.put("/v1/config", {"Kind": "service-resolver", "Name": "orders", **routing})
+        for caller in "web", "jobs":
+            path = f"/v1/connect/intentions/exact?source={caller}&destination=orders"
+            await client.put(path, {"Action": "allow"})
+        await certified(client, WEB)
+        for _ in "first", "repeat":
+            result, lines = await weft(client, words)
+            assert (result, ABSENT.replace("orders", "web") in lines) == (6 * is_named, is_named)
+
+
 async def test_repeated_undo_does_not_hide_an_absent_proxy(weft):
     async with running_registry(default_allow=False) as client:
         await certified(client, ORDERS)

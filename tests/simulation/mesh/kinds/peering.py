@@ -161,6 +161,7 @@ def _found_second_cluster(world: World, draw: random.Random) -> Cluster:
     ):
         cluster.servers[0].host.write_and_tell("entry.json", json.dumps(entry))
         cluster.insist("weft config write entry.json")
+    cluster.insist("weft intention create web stock")  # a fail-over needs it
     cluster.deploy(cluster.agents[0].host, "web")
     sleep(1)  # the agent joins
     world.clusters.append(cluster)

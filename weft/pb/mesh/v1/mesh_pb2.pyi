@@ -2229,6 +2229,8 @@ class Upstream(_message.Message):
     ORIGINAL_DESTINATIONS_FIELD_NUMBER: _builtins.int
     PORT_FIELD_NUMBER: _builtins.int
     DEFAULT_PORT_FIELD_NUMBER: _builtins.int
+    PEER_CHECKS_FIELD_NUMBER: _builtins.int
+    PEER_DENIAL_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """destination service"""
     datacenter: _builtins.str
@@ -2249,6 +2251,8 @@ class Upstream(_message.Message):
     """"": the default port"""
     default_port: _builtins.str
     """the name of the service's default port, if its instances agree on one"""
+    peer_denial: _builtins.str
+    """Why our intentions keep some targets in peers from this caller. Its open calls to those end."""
     @_builtins.property
     def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Route]:
         """the first match wins; the last route matches everything"""
@@ -2258,6 +2262,10 @@ class Upstream(_message.Message):
         """Redirected connections to these go to this upstream: its virtual address on any port, and real
         ones as "address:port". The upstream of a transparent proxy needs no listener of its own.
         """
+
+    @_builtins.property
+    def peer_checks(self) -> _containers.RepeatedCompositeFieldContainer[Global___PeerCheck]:
+        """only with the feature "peer-checks" """
 
     def __init__(
         self,
@@ -2276,14 +2284,50 @@ class Upstream(_message.Message):
         original_destinations: _abc.Iterable[_builtins.str] | None = ...,
         port: _builtins.str = ...,
         default_port: _builtins.str = ...,
+        peer_checks: _abc.Iterable[Global___PeerCheck] | None = ...,
+        peer_denial: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind_address", b"bind_address", "bind_port", b"bind_port", "bind_socket_mode", b"bind_socket_mode", "bind_socket_path", b"bind_socket_path", "datacenter", b"datacenter", "default_port", b"default_port", "default_target", b"default_target", "name", b"name", "original_destinations", b"original_destinations", "peer", b"peer", "port", b"port", "protocol", b"protocol", "routes", b"routes", "trust_domain", b"trust_domain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind_address", b"bind_address", "bind_port", b"bind_port", "bind_socket_mode", b"bind_socket_mode", "bind_socket_path", b"bind_socket_path", "datacenter", b"datacenter", "default_port", b"default_port", "default_target", b"default_target", "name", b"name", "original_destinations", b"original_destinations", "peer", b"peer", "peer_checks", b"peer_checks", "peer_denial", b"peer_denial", "port", b"port", "protocol", b"protocol", "routes", b"routes", "trust_domain", b"trust_domain"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Upstream: _TypeAlias = Upstream  # noqa: Y015
+
+@_typing.final
+class PeerCheck(_message.Message):
+    """The permissions of a local service, which the caller's proxy applies, because a peer does not know them."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TARGETS_FIELD_NUMBER: _builtins.int
+    RULE_FIELD_NUMBER: _builtins.int
+    NORMALIZATION_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def targets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """each is in a peer, or fails over to one; they take no TCP stream"""
+
+    @_builtins.property
+    def rule(self) -> Global___Intentions.Rule:
+        """only its name and its permissions count; those have no JWT"""
+
+    @_builtins.property
+    def normalization(self) -> Global___PathNormalization: ...
+    def __init__(
+        self,
+        *,
+        targets: _abc.Iterable[_builtins.str] | None = ...,
+        rule: Global___Intentions.Rule | None = ...,
+        normalization: Global___PathNormalization | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["normalization", b"normalization", "rule", b"rule"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["normalization", b"normalization", "rule", b"rule", "targets", b"targets"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PeerCheck: _TypeAlias = PeerCheck  # noqa: Y015
 
 @_typing.final
 class Target(_message.Message):
