@@ -11,7 +11,7 @@ from weft.api_client.client import ApiClient, ApiError
 from weft.protocol.releases import THIS_RELEASE
 
 from ..client.api_options import api_options
-from ..upgrade_checks import logins, versions
+from ..upgrade_checks import guards, logins, peers, registrations, versions
 from ..upgrade_checks.finding import Finding
 from ..views.output import say, show_json, takes_format
 from ..views.progress import working
@@ -23,6 +23,9 @@ CHECKS: dict[str, Check] = {
     "proxies": versions.check_proxies,
     "peers": versions.check_peers,
     "auth methods": logins.check_auth_methods,
+    "ways into peers": peers.check_ways_to_peers,
+    "guards": guards.check_guards,
+    "registrations": registrations.check_registrations,
 }
 
 

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from weft.api_client.client import ApiClient, ApiError
-from weft.protocol.releases import PREVIOUS_RELEASE, too_old
+from weft.protocol.releases import PREVIOUS_RELEASE, THIS_RELEASE, too_old
 from weft_cli.program import run
 
 MEMBERS = "/v1/agent/members"
@@ -44,6 +44,8 @@ HEALTHY = {
     PROXIES: proxies({}),
     CHECKS: [check("", "passing"), check("web-1", "passing")],
     PEERINGS: [],
+    "/v1/mesh/entries": [],
+    "/v1/catalog/services": {},
     METHODS: [],
 }
 ABSENT = proxies({"State": "absent", "DataPlane": "", "Version": ""})
@@ -127,3 +129,58 @@ def test_auth_method_with_keys_over_plain_http_gets_a_note(check_upgrade):
     code, (_, note) = check_upgrade({METHODS: [{"Name": name} for name in urls], **methods})
     assert code == 0 and note.startswith("note: auth method nomad gets its keys from http://localhost:4646")
     assert check_upgrade({METHODS: ApiError(401, "ACL support disabled")})[0] == 0
+
+
+def crossing(routing, *intentions, **proxy):
+    """web calls orders, which leads into west. No intention allows it outright."""
+    return {
+        "/v1/mesh/entries": [{"Kind": "service-resolver", "Name": "orders", **routing}],
+        PROXIES: proxies({"Service": "web", **proxy}),
+        "/v1/mesh/proxy/web": {"Crossings": {"orders": [], "orders@west": []}},
+        "/v1/connect/intentions/check": {"Allowed": False},
+        "/v1/connect/intentions/match": {"web": [{"DestinationName": "orders", **it} for it in intentions]},
+    }
+
+
+def publishing(*services, **filters):
+    rules = [{"Filters": filters}, *({"Services": [{"Name": name}]} for name in services)]
+    route = {"Kind": "http-route", "Name": "site", "Parents": [{"Name": "edge"}], "Rules": rules}
+    return {
+        "/v1/mesh/entries": [
+            route,
+            {"Kind": "service-resolver", "Name": "blog", "Redirect": {"Service": "shop"}},
+        ]
+    }
+
+
+FAILOVER = {"Failover": {"*": {"Targets": [{"Peer": "west"}]}}}
+PERMITS = {"Permissions": [{"Action": "allow"}]}
+HIDING = {"DirectResponse": {"StatusCode": 404}}
+EXTENDED = {"Node": "vm1", "ServiceID": "a", "ServiceProxy": {"EnvoyExtensions": [{"Name": "x"}]}}
+
+
+@pytest.mark.parametrize(
+    ("changes", "code", "words"),
+    [
+        (crossing(FAILOVER), 1, "web will no longer reach orders@west by way of orders, which the default"),
+        (crossing(FAILOVER) | {"/v1/connect/intentions/check": {"Allowed": True}}, 0, ""),
+        (crossing(FAILOVER, {"Action": "deny"}), 0, ""),
+        (crossing({"Redirect": {"Peer": "west"}}), 0, ""),
+        (crossing(FAILOVER, PERMITS), 1, "its proxies cannot check permissions"),
+        (crossing(FAILOVER, PERMITS, Version=THIS_RELEASE), 0, "note: the permissions of web => orders"),
+        (crossing(FAILOVER, {"Permissions": [{"JWT": {"Providers": []}}]}), 1, "a permission has a JWT"),
+        (publishing("blog", "shop", **HIDING), 1, "what blog routes to a hidden path of shop"),
+        (publishing("blog", "wiki", **HIDING), 0, ""),
+        (publishing("shop", ExtAuthz={"Service": "auth"}), 0, "note: under http-route/site, a POST"),
+        (publishing("shop", ExtAuthz={"Service": "auth", "PathPrefix": "/check"}), 0, ""),
+        (
+            {"/v1/catalog/services": {"a": []}, "/v1/catalog/service/a": [EXTENDED]},
+            1,
+            "registration like vm1/a",
+        ),
+    ],
+)
+def test_names_what_will_be_refused_after_the_upgrade(check_upgrade, changes, code, words):
+    result, lines = check_upgrade(changes)
+    findings = [line for line in lines if not line.startswith("Found nothing")]
+    assert (result, [words in line for line in findings]) == (code, [True] if words else [])
