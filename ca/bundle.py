@@ -68,6 +68,10 @@ def der_to_pem(der: bytes) -> str:
     return read_der(der).public_bytes(serialization.Encoding.PEM).decode()
 
 
+def certificate_pem(certificate: x509.Certificate) -> str:
+    return certificate.public_bytes(serialization.Encoding.PEM).decode()
+
+
 def chain_to_pem(chain_der: Iterable[bytes]) -> bytes:
     return "".join(der_to_pem(der) for der in chain_der).encode()
 

@@ -19,6 +19,7 @@ from .authority import (
     IssuedLeaf,
     PublicKey,
     common_name,
+    key_identifier,
     leaf_builder,
     root_builder,
     to_issued_leaf,
@@ -42,7 +43,8 @@ def new_server_root(
     ttl: timedelta = ROOT_TTL_DEFAULT,
 ) -> x509.Certificate:
     """Creates the root certificate with which sidecars verify the servers. Raises IssueRefused."""
-    name = common_name(f"Weft server CA {datacenter}")
+    # Some clients find an issuer by its name alone, and hold two roots during a rotation.
+    name = common_name(f"Weft server CA {key_identifier(key.public_key()).hex()[:8]} {datacenter}")
     builder = root_builder(name, key, serial, now, ttl, path_length=0, backdated_by=ROOT_BACKDATED)
     return builder.sign(key, hashes.SHA256())
 

@@ -145,9 +145,12 @@ class Sidecar:
         self._writer = StateWriter(self._state) if self._state else None
         self._telemetry = Telemetry()
         shared = links.SHARED if TENANT.get() else None
-        self._session = Session(
-            self._credential, config.registry, self._newest_servers, self._save_servers, shared
-        )
+        credential = self._state.with_saved_roots(self._credential) if self._state else self._credential
+        self._session = Session(credential, config.registry, self._newest_servers, self._save_servers, shared)
+        if supervisor:
+            self._session.roots.save = supervisor.save_roots
+        elif self._writer:
+            self._session.roots.save = partial(self._writer.save_roots, self._credential)
         if self._state:
             self._session.begin_with(self._state.load_servers(self._credential))
         sign = partial(sign_or_placeholder, self._session.sign, clock)
@@ -195,6 +198,7 @@ class Sidecar:
         """Takes the servers that this process's last sidecar has learned, unless the credential is new."""
         if previous._credential.secret == self._credential.secret:
             self._session.begin_with(previous._session.learned)
+            self._session.roots.pem = previous._session.roots.pem
         return self
 
     async def run(self, *, is_resuming: bool = False) -> None:

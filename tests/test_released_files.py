@@ -125,7 +125,7 @@ def test_servers_join_file_loads_with_secrets_and_rotation_history(folder):
     secrets = ClusterSecrets.read(folder / "servers.join")
     rotating = secrets.rotating
     assert (secrets.datacenter, list(secrets.servers)) == ("dc1", written["Servers"])
-    assert (secrets.root_key_pem, rotating.token) == (written["ServerCAKeyPEM"], written["ManagementToken"])
+    assert (secrets.roots.key_pem, rotating.token) == (written["ServerCAKeyPEM"], written["ManagementToken"])
     assert (rotating.generation, rotating.admits_from, len(rotating.retired)) == (2, 2, 1)
 
 

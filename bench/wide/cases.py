@@ -191,7 +191,8 @@ LEFT_OUT = {
     """,
     "It reads no catalog": "assets, completion, tls, cluster, join-token delete",
     "The server has the operator's own token and key": """
-        acl bootstrap, operator rotate-management-token, operator rotate-key
+        acl bootstrap, operator rotate-management-token, operator rotate-key, operator rotate-server-root,
+        operator retire-server-root
     """,
     "It would end the canary that `canary rollback` ends": "canary abort, canary stop, canary promote",
     "It is another name of a command": """

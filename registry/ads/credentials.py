@@ -52,6 +52,12 @@ class CredentialStore:
         if stored and set(addresses) != set(stored.registry_addresses):
             self._keep(instance_key, replace(stored, registry_addresses=addresses))
 
+    async def save_roots(self, instance_key: str, pem: str) -> bool:
+        """Does the same with the servers' roots. Returns False if they are not on disk yet."""
+        if stored := self._by_key.get(instance_key):
+            self._keep(instance_key, replace(stored, registry_ca_pem=pem))
+        return not (self._folder and await saver_of(self._folder.parent).flush())
+
     def _keep(self, instance_key: str, credential: Credential) -> None:
         self._by_key[instance_key] = credential
         if self._folder:

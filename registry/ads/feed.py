@@ -152,6 +152,7 @@ class Feed:
 
         session = Session(credential, (), newest, partial(self._credentials.save_servers, self.instance_key))
         session.begin_with(self._servers())
+        session.roots.save = partial(self._credentials.save_roots, self.instance_key)
         return session
 
     async def _run_session(self, session: Session) -> None:

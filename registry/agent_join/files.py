@@ -4,7 +4,7 @@ A second file holds the key of a join in progress. If the agent crashes before i
 that key can redeem the token again.
 """
 
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Self
 
@@ -22,7 +22,9 @@ from weft.kernel.presence import exists
 from weft.kernel.saver import saver_of
 from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.protocol.node_names import to_node_name
+from weft.protocol.server_roots import may_follow
 
+from ..identity.join_text import root_pins
 from .errors import MembershipDamaged
 
 FILE = "membership.json"
@@ -48,6 +50,9 @@ class Membership:
     grpc_addresses: tuple[str, ...] = ()
     acl_accessor_id: str = ""
     acl_secret: str = field(default="", repr=False)
+    retired_pins: tuple[
+        str, ...
+    ] = ()  # of the servers' former roots, in hex; an old join token still pins one
 
     @property
     def chain_der(self) -> list[bytes]:
@@ -57,6 +62,20 @@ class Membership:
     def has_name(self, name: str) -> bool:
         """Whether an agent with this `--node-name` is this node. "" matches any node."""
         return not name or self.node in (name, to_node_name(name))
+
+    def after(self, before: Membership) -> Self:
+        """Returns this membership with the roots that were retired up to it."""
+        dropped = before._pins() if may_follow(before.registry_ca_pem, self.registry_ca_pem) else set()
+        return replace(self, retired_pins=tuple(sorted({*before.retired_pins, *dropped} - self._pins())))
+
+    def _pins(self) -> set[str]:
+        return {pin.hex() for pin in root_pins(self.registry_ca_pem)}
+
+    def to_json(self) -> bytes:
+        fields = asdict(self)
+        if not self.retired_pins:  # so that a rollback can read the file
+            del fields["retired_pins"]
+        return orjson.dumps(fields)
 
     @classmethod
     def from_response(
@@ -118,7 +137,7 @@ class MembershipFiles:
 
     def save(self, membership: Membership) -> None:
         """Writes the membership to its file, which only the owner can read. Raises EnvironmentProblem."""
-        write_private(self._path, orjson.dumps(asdict(membership)))
+        write_private(self._path, membership.to_json())
 
     def save_joined(self, membership: Membership) -> None:
         """Saves the membership, and deletes the pending key. Raises EnvironmentProblem."""
@@ -130,7 +149,11 @@ class MembershipFiles:
 
         So the agent keeps its lease even if the disk is full or hangs.
         """
-        saver_of(self._path.parent).save(self._path, orjson.dumps(asdict(membership)))
+        saver_of(self._path.parent).save(self._path, membership.to_json())
+
+    @property
+    def is_saved(self) -> bool:
+        return saver_of(self._path.parent).is_saved(self._path)
 
     async def save_rejoined(self, membership: Membership) -> None:
         """Saves the membership of a running agent that has joined again, and deletes the pending key.

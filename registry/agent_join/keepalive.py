@@ -22,6 +22,7 @@ from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 from weft.mesh_client.heartbeats import own_troubles
 from weft.pb.agent.v1 import agent_pb2 as pb
+from weft.protocol.server_roots import may_follow, roots_digest
 
 from ..identity.old_key import issued_at_s
 from ..liveness.limits import REPLY_TIMEOUT_S
@@ -103,6 +104,7 @@ class KeepAlive:
         self._server_index = int(draw() * 1_000_000)
         self._reconnect_requested = asyncio.Event()
         self._root_changed = asyncio.Event()
+        self._saved_roots_pem = membership.registry_ca_pem
         self._is_closing = False
         self._must_announce_exit = False  # the servers count the agent as alive, also between two leases
         self._tasks = Tasks()
@@ -132,8 +134,8 @@ class KeepAlive:
 
     async def adopt_membership(self, joined: Membership) -> None:
         """Uses and saves the membership from a new join."""
-        self._set_membership(joined)
-        await self._files.save_rejoined(joined)
+        self._set_membership(joined.after(self.membership))
+        await self._files.save_rejoined(self.membership)
 
     async def update_cluster_info(self, cluster: pb.Cluster, now_ms: int) -> None:
         """Takes the servers' time, root certificates and addresses from a cluster lookup. The new addresses
@@ -151,8 +153,8 @@ class KeepAlive:
 
     def _update_membership(self, **fields: Any) -> None:
         if (changed := replace(self.membership, **fields)) != self.membership:
-            self.membership = changed
-            self._files.save_later(changed)
+            self.membership = changed.after(self.membership)
+            self._files.save_later(self.membership)
 
     def _set_membership(self, certified: Membership) -> None:
         self.membership = certified
@@ -224,7 +226,7 @@ class KeepAlive:
             raise
         finally:
             await channel.close()
-        issued = Membership.from_response(before.node, key, answer)
+        issued = Membership.from_response(before.node, key, answer).after(self.membership)
         renewed = replace(issued, acl_accessor_id=before.acl_accessor_id, acl_secret=before.acl_secret)
         if self.membership.key_pem != before.key_pem:  # the agent has joined again meanwhile
             return
@@ -322,7 +324,7 @@ class KeepAlive:
                 if self._clock.monotonic() >= leave_at:
                     self._server_index = int(self._random() * 1_000_000)
                     return True
-                keepalive = pb.KeepAlive(troubles=own_troubles())
+                keepalive = pb.KeepAlive(troubles=own_troubles(), server_roots_digest=self._saved_roots())
                 if self.token_cache and (names := self.token_cache.cached_names()) != listed:
                     keepalive.cached_tokens.CopyFrom(pb.CachedTokens(names=names))
                     listed = names
@@ -361,8 +363,16 @@ class KeepAlive:
             grpc_addresses=_updated_addresses(membership.grpc_addresses, reply.grpc_addresses),
             https_addresses=_updated_addresses(membership.https_addresses, reply.https_addresses),
         )
+        if reply.server_roots_pem and may_follow(membership.registry_ca_pem, reply.server_roots_pem):
+            self._update_membership(registry_ca_pem=reply.server_roots_pem)
         if reply.signing_key_id and reply.signing_key_id.hex() != self.membership.signing_key_id:
             self._root_changed.set()
+
+    def _saved_roots(self) -> bytes:
+        """Returns the digest of the servers' roots that a restart would bring back."""
+        if self._files.is_saved:
+            self._saved_roots_pem = self.membership.registry_ca_pem
+        return roots_digest(self._saved_roots_pem)
 
     async def _wait_for_reconnect(self, seconds: float) -> bool:
         try:

@@ -149,10 +149,11 @@ class Recovery:
             try:
                 answer = await look_up_cluster(session, endpoint)
             except UntrustedServer:
-                if text is None:
-                    raise
                 # The servers may have a new root, which the token pins.
-                endpoint = await pinned_endpoint(address, text.pins, membership.datacenter)
+                pins = {*text.pins} - {*map(bytes.fromhex, membership.retired_pins)} if text else set()
+                if not pins:
+                    raise
+                endpoint = await pinned_endpoint(address, tuple(pins), membership.datacenter)
                 answer = await look_up_cluster(session, endpoint)
             if answer.cluster.trust_domain == membership.trust_domain:
                 self._lineage.admit(address, Lineage.of(answer.lineage))

@@ -59,7 +59,7 @@ _REFUSAL_BYTES_MAX = 64 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Trust:
-    """How the agent verifies servers. A certificate must name `server_name`, and chain to `ca_file` or else
+    """How the agent verifies servers. A certificate must name `server_name`, and chain to `ca_file` or
     to the roots that the agent got when it joined. Without roots, only servers on this machine work."""
 
     ca_file: Path | None
@@ -68,15 +68,15 @@ class Trust:
 
     @property
     def roots_pem(self) -> str:
-        return "" if self.ca_file else self.joined_roots()
+        return self.joined_roots()
 
     def ssl_context(self) -> ssl.SSLContext:
-        """Returns a TLS 1.3 client context that trusts `ca_file`, or else `roots_pem`. Raises ConfigError."""
+        """Returns a TLS 1.3 client context that trusts `ca_file` and `roots_pem`. Raises ConfigError."""
         context = trust.client_context()
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         if self.ca_file:
             load_ca_file(context, self.ca_file, "--tls-ca")
-        else:
+        if self.roots_pem:
             context.load_verify_locations(cadata=self.roots_pem)
         return context
 

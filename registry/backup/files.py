@@ -63,7 +63,7 @@ class BackupKeys:
         if _is_newer(text):
             return cls(operator_key.parse(text, where), None, text.encode(), is_newer=True)
         shared = ClusterSecrets.parse(text, where)
-        return cls(shared.keyring, shared, text.encode()) if shared.root_key_pem else cls(shared.keyring)
+        return cls(shared.keyring, shared, text.encode()) if shared.roots.key_pem else cls(shared.keyring)
 
     @classmethod
     def read(cls, path: Path) -> Self:
@@ -85,7 +85,7 @@ class BackupKeys:
 
     def has_root_of(self, other: BackupKeys) -> bool:
         return other.shared is None or (
-            self.shared is not None and self.shared.root_pem == other.shared.root_pem
+            self.shared is not None and other.shared.roots.key_pem in self.shared.roots.opening_key_pems
         )
 
     def to_bytes(self, *more: OperatorKey) -> bytes:

@@ -71,7 +71,7 @@ def saved_secrets(state: State, shared: ClusterSecrets) -> RotatingSecrets | Non
 
 def keyring_after_restore(state: State, keyring: Keyring, shared: ClusterSecrets) -> Keyring:
     """Returns the servers' keys after the restore. The snapshot may bring newer keys."""
-    saved = saved_secrets(state, shared) if shared.root_key_pem else None
+    saved = saved_secrets(state, shared) if shared.roots.key_pem else None
     return Keyring(keyring.keys, (saved.key, *saved.retired)) if saved else keyring
 
 

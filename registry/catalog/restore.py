@@ -20,6 +20,7 @@ from .rules import refuse_unless
 from .rules_digest import digest_of_rules
 from .snapshot import decode_steps
 from .state import State
+from .tables.cluster_secrets import SERVER_ROOTS
 from .tables.cluster_version import CLUSTER_VERSION, version_of
 from .tables.last_backup import LAST_BACKUP
 from .tables.last_restore import record_restore
@@ -137,6 +138,7 @@ def _rebase_state(draft: Draft, restored: State) -> State:
         )
     slots = restored.slots | {RESTORE_PARTS: Tree(), CLUSTER_VERSION: draft.state[CLUSTER_VERSION]}
     slots |= dict.fromkeys(OF_THIS_LOG, Tree())
+    slots[SERVER_ROOTS] = draft.state[SERVER_ROOTS]  # they belong to these servers, like the membership
     # Keep the current record of the last backup, because a restore deletes no backup.
     if restored.cluster == here and draft.state[LAST_BACKUP].time_ms:
         slots[LAST_BACKUP] = draft.state[LAST_BACKUP]

@@ -24,7 +24,7 @@ class ClusterInfo:
         self, view: Callable[[], State], roots_pem: Callable[[], str], own: Callable[[], tuple[str, str, str]]
     ) -> None:
         self._view = view
-        self._roots_pem = roots_pem
+        self.roots_pem = roots_pem
         self._own = own
         self._addresses: tuple[int, tuple[str, ...]] = (-1, ())
 
@@ -36,7 +36,7 @@ class ClusterInfo:
             datacenter=state.datacenter,
             trust_domain=domain,
             roots_der=[row.certificate_der for row in read_roots(state).rows if row.trust_domain == domain],
-            registry_ca_pem=self._roots_pem(),
+            registry_ca_pem=self.roots_pem(),
             agent_addresses=self.agent_addresses(),
             grpc_addresses=addresses(state, GRPC_META, grpc)[:ADDRESSES_MAX],
             https_addresses=addresses(state, HTTPS_META, https)[:ADDRESSES_MAX],

@@ -31,6 +31,8 @@ from weft.pb.server.v1.server_pb2 import (
     ReportAgentsRequest,
     ReportAgentsResponse,
     ReportRequest,
+    RootsRequest,
+    RootsResponse,
     TapRequest,
     TapResponse,
 )
@@ -196,6 +198,15 @@ class LeaderClient:
             stub: Any = ServersStub(channel)
             timeout_s = timeout_s or REPORT_TIMEOUT_S
             answer: ProxiesResponse = await stub.Proxies(request, metadata=metadata, timeout=timeout_s)
+        return answer
+
+    async def roots(
+        self, address: str, request: RootsRequest, metadata: Sequence[tuple[str, str]]
+    ) -> RootsResponse:
+        """Asks any other server about a rotation of the servers' root. Raises grpc.aio.AioRpcError."""
+        async with self._open_channel(address) as channel:
+            stub: Any = ServersStub(channel)
+            answer: RootsResponse = await stub.Roots(request, metadata=metadata, timeout=REPORT_TIMEOUT_S)
         return answer
 
     async def meet(self, address: str, own: Rival, metadata: Sequence[tuple[str, str]]) -> Rival:

@@ -12,13 +12,18 @@ from ca.sealing import OPERATOR_KEY_BYTES, OperatorKey
 from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError
 
-from ..catalog.cross_table.cluster_secrets import SERVER_TOKEN_REFUSED, redeem_server_token, set_secrets
+from ..catalog.cross_table.cluster_secrets import (
+    SERVER_TOKEN_REFUSED,
+    redeem_server_token,
+    set_secrets,
+    set_server_roots,
+)
 from ..catalog.state import State
 from ..catalog.tables.acl_auth_methods import AUTH_METHODS
 from ..catalog.tables.acl_tokens import TOKENS
 from ..catalog.tables.acme_orders import ACME_ORDERS
 from ..catalog.tables.authority import read_authority
-from ..catalog.tables.cluster_secrets import SECRETS
+from ..catalog.tables.cluster_secrets import SECRETS, SERVER_ROOTS
 from ..catalog.tables.config_entries import read_config_entries
 from ..catalog.tables.join_tokens import JOIN_TOKENS, JoinToken, create_join_token
 from ..catalog.tables.peer_links import PEER_LINKS
@@ -32,6 +37,7 @@ from ..identity.cluster_secrets import REVOKED_MAX, ClusterSecrets, RotatingSecr
 from ..identity.current_secrets import CurrentSecrets, first_generation
 from ..identity.join_text import ServerJoinText
 from ..identity.management import ManagementToken
+from ..identity.server_roots import ServerRoots
 from ..replica.port import Log
 from ..replica.writer import Writer
 from .operator_token import OperatorToken
@@ -121,6 +127,11 @@ class SecretsManager:
         keys = self.held.keyring.keys
         if ca_key is None or all(key.fingerprint != ca_key.sealed_by for key in keys):
             return None  # our keys are another cluster's, so they must not enter this log
+        if self.held.is_left_behind():
+            return None
+        roots = self.held.server_roots()
+        if roots and roots.generation > state[SERVER_ROOTS].generation:  # as in new servers after a restore
+            return partial(self._write_roots, roots.pem, roots.generation, is_switched=roots.is_switched)
         if current := self.held.rotating_secrets():
             wanted = self._desired_secrets(state, current)
             return partial(self._write, wanted) if wanted and not self.held.is_replicated(wanted) else None
@@ -222,6 +233,46 @@ class SecretsManager:
             raise InvalidCommand(f"this server did not get its keys from --init or --join-file: {remedy}")
         await self.sync_to_log()
 
+    # The servers' root
+
+    async def roots_to_rotate(self) -> ServerRoots:
+        """Raises InvalidCommand unless all servers can follow a rotation."""
+        await self._log.read_index()
+        await self._check_can_rotate(_BY_HAND.format("the servers' root"))
+        return self._roots()
+
+    async def prepare_root_key(self, key_pem: str) -> None:
+        """Saves the next root's key. From now on, no earlier copy of `servers.join` makes a member."""
+        self.held.use_roots(replace(self._roots(), next_key_pem=key_pem))
+        current = self.held.rotating_secrets()
+        assert current is not None  # as the roots are not
+        await self._rotate(current.next_generation(current.key, current.token))
+
+    async def take_root_key(self, key_pem: str) -> bool:
+        """Saves the key if it is the newest root's. Returns whether this server has that root's key."""
+        if (roots := self.held.server_roots()) is None:
+            return False
+        self.held.use_roots(roots := roots.with_next_key(key_pem))
+        await self._store()
+        return bool(roots.newest_key_pem)
+
+    async def set_roots(self, before: ServerRoots, pem: str, *, is_switched: bool) -> ServerRoots:
+        await self._write_roots(pem, before.generation + 1, is_switched=is_switched)
+        await self._store()
+        return self._roots()
+
+    async def _write_roots(self, pem: str, generation: int, *, is_switched: bool) -> None:
+        await self._writer.propose(
+            lambda stamp: set_server_roots(stamp, pem, generation, is_switched=is_switched)
+        )
+        await self._log.read_index()
+        log.info("the servers' roots have changed", generation=generation)
+
+    def _roots(self) -> ServerRoots:
+        roots = self.held.server_roots()
+        assert roots is not None  # the callers have checked that
+        return roots
+
     # New servers
 
     async def create_server_token(self, ttl_ms: int, description: str) -> tuple[JoinToken, ServerJoinText]:
@@ -230,7 +281,7 @@ class SecretsManager:
         state = self._log.view()
         wish = JoinToken("", b"", "", description=description, expires_ms=self._writer.now_ms() + ttl_ms)
         row, text = join_secrets.generate_token(
-            state, self.held.keyring, wish, self.current().root_pem, os.urandom
+            state, self.held.keyring, wish, self.current().roots.pem, os.urandom
         )
         await self._writer.propose(partial(create_join_token, row=row))
         stored = self._log.view()[JOIN_TOKENS].get((row.id,)) or row

@@ -8,12 +8,11 @@ from pathlib import Path
 from typing import Any, Self
 
 import orjson
-from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
 from ca import operator_key
+from ca.bundle import certificate_pem
 from ca.errors import KeyUnusable
 from ca.provider import private_pem
 from ca.sealing import OPERATOR_KEY_BYTES, Keyring, OperatorKey
@@ -23,8 +22,10 @@ from weft.kernel.files import read_secret
 
 from .management import derive_accessor
 from .serial import new_serial
+from .server_roots import ServerRoots
 
-VERSION = 1
+VERSION = 2
+UNROTATED_VERSION = 1  # without the fields of a rotation of the root
 RETIRED_KEYS_MAX = 64  # former operator keys to keep; each costs one HMAC per lookup of an unknown token
 REVOKED_MAX = 256  # former management tokens to remember: twenty years of monthly rotations
 STALE_JOIN_FILE = (
@@ -111,13 +112,11 @@ class RotatingSecrets:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSecrets:
-    """The file `servers.join`. `servers` are Raft addresses. `root_key_pem` is "" with external
-    certificates."""
+    """The file `servers.join`. `servers` are Raft addresses."""
 
     datacenter: str
     servers: tuple[str, ...]
-    root_pem: str
-    root_key_pem: str = field(repr=False)
+    roots: ServerRoots
     rotating: RotatingSecrets
 
     @classmethod
@@ -128,8 +127,7 @@ class ClusterSecrets:
         return cls(
             datacenter=datacenter,
             servers=(server,),
-            root_pem=root.public_bytes(Encoding.PEM).decode(),
-            root_key_pem=private_pem(key).decode(),
+            roots=ServerRoots(certificate_pem(root), private_pem(key).decode()),
             rotating=RotatingSecrets(OperatorKey(os.urandom(OPERATOR_KEY_BYTES)), token),
         )
 
@@ -144,30 +142,13 @@ class ClusterSecrets:
         try:
             text = data.decode() if isinstance(data, bytes) else data
             document: dict[str, Any] = orjson.loads(text)
-            name, root, root_key = _parse_strings(
-                [document[key] for key in ("Datacenter", "ServerCAPEM", "ServerCAKeyPEM")]
-            )
+            [name] = _parse_strings([document["Datacenter"]])
             if document.get("Version", VERSION) > VERSION:
                 raise ConfigError(f"{where}: was written by a newer Weft; upgrade this server")
-            secrets = cls(
-                name, _parse_strings(document["Servers"]), root, root_key, RotatingSecrets.parse(text, where)
-            )
-            if root_key and secrets.root.public_key() != secrets.root_key.public_key():
-                raise ValueError
+            servers = _parse_strings(document["Servers"])
+            return cls(name, servers, _parse_roots(document), RotatingSecrets.parse(text, where))
         except ValueError, KeyError, TypeError, KeyUnusable, UnsupportedAlgorithm:
             raise ConfigError(f"{where}: is not a valid servers.join file; copy it from a server") from None
-        return secrets
-
-    @property
-    def root(self) -> x509.Certificate:
-        return x509.load_pem_x509_certificate(self.root_pem.encode())
-
-    @property
-    def root_key(self) -> ec.EllipticCurvePrivateKey:
-        key = load_pem_private_key(self.root_key_pem.encode(), None)
-        if not isinstance(key, ec.EllipticCurvePrivateKey):
-            raise TypeError("the server CA's key must be an EC key")
-        return key
 
     @property
     def keyring(self) -> Keyring:
@@ -183,15 +164,34 @@ class ClusterSecrets:
         return self.rotating.token
 
     def to_json(self) -> bytes:
+        roots = self.roots
         document = {
-            "Version": VERSION,
+            "Version": UNROTATED_VERSION,
             "Datacenter": self.datacenter,
             "Servers": self.servers,
-            "ServerCAPEM": self.root_pem,
-            "ServerCAKeyPEM": self.root_key_pem,
+            "ServerCAPEM": roots.pem,
+            "ServerCAKeyPEM": roots.key_pem,
             **self.rotating.to_dict(),
         }
+        if roots.next_key_pem:
+            document["NextServerCAKeyPEM"] = roots.next_key_pem
+        if roots.generation:
+            document["Version"] = VERSION
+            document["ServerCAGeneration"] = roots.generation
+            document["FormerServerCAKeyPEMs"] = roots.former_key_pems
         return orjson.dumps(document, option=orjson.OPT_INDENT_2 | orjson.OPT_APPEND_NEWLINE)
+
+
+def _parse_roots(document: dict[str, Any]) -> ServerRoots:
+    """Raises KeyError, ValueError, TypeError, UnsupportedAlgorithm."""
+    pem, key, next_key = _parse_strings(
+        [document["ServerCAPEM"], document["ServerCAKeyPEM"], document.get("NextServerCAKeyPEM", "")]
+    )
+    former = _parse_strings(document.get("FormerServerCAKeyPEMs", []))
+    roots = ServerRoots(pem, key, next_key, former, int(document.get("ServerCAGeneration", 0)))
+    if key:
+        roots.check()
+    return roots
 
 
 def _parse_strings(values: object) -> tuple[str, ...]:

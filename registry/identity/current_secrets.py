@@ -1,4 +1,4 @@
-"""The current operator keys and management token of one server.
+"""The current operator keys, management token and roots of one server.
 
 They come from the server's `servers.join` or from the replicated state, whichever is newer. A key or token
 given at startup counts only if it is new to the cluster, so a stale file revives no old secret. Each read
@@ -17,30 +17,42 @@ from ca.sealing import NONCE_BYTES, OPERATOR_KEY_BYTES, Keyring, OperatorKey
 
 from ..acl.secrets import derive_key
 from ..catalog.state import State
-from ..catalog.tables.cluster_secrets import SECRETS, SecretsRow
+from ..catalog.tables.cluster_secrets import SECRETS, SERVER_ROOTS, RootsRow, SecretsRow
 from .cluster_secrets import REVOKED_MAX, ClusterSecrets, RotatingSecrets
 from .management import ManagementToken
+from .server_roots import ServerRoots, load_key
 
 _ROTATING = b"rotating secrets"
 
 
 class RootCipher:
-    """Seals with AES-256-GCM, under a key derived from the servers' root key."""
+    """Seals with AES-256-GCM, under a key derived from the servers' root key. Former keys only open."""
 
-    def __init__(self, shared: ClusterSecrets) -> None:
-        scalar = shared.root_key.private_numbers().private_value.to_bytes(OPERATOR_KEY_BYTES, "big")
-        self._cipher = AESGCM(derive_key(OperatorKey(scalar), "", b"weft server secrets 1"))
+    def __init__(self, roots: ServerRoots) -> None:
+        self._ciphers = list(map(_cipher_of, roots.opening_key_pems))
 
     def seal(self, plain: bytes, purpose: bytes) -> bytes:
         nonce = os.urandom(NONCE_BYTES)
-        return nonce + self._cipher.encrypt(nonce, plain, purpose)
+        return nonce + self._ciphers[0].encrypt(nonce, plain, purpose)
 
     def open(self, sealed: bytes, purpose: bytes) -> str:
         """Decrypts `sealed`. Returns "" if it is empty, or was encrypted under another root key."""
-        try:
-            return self._cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], purpose).decode()
-        except InvalidTag, ValueError:
-            return ""
+        return next(filter(None, (_decrypt(cipher, sealed, purpose) for cipher in self._ciphers)), "")
+
+    def is_current(self, sealed: bytes, purpose: bytes) -> bool:
+        return bool(_decrypt(self._ciphers[0], sealed, purpose))
+
+
+def _cipher_of(root_key_pem: str) -> AESGCM:
+    scalar = load_key(root_key_pem).private_numbers().private_value.to_bytes(OPERATOR_KEY_BYTES, "big")
+    return AESGCM(derive_key(OperatorKey(scalar), "", b"weft server secrets 1"))
+
+
+def _decrypt(cipher: AESGCM, sealed: bytes, purpose: bytes) -> str:
+    try:
+        return cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], purpose).decode()
+    except InvalidTag, ValueError:
+        return ""
 
 
 class CurrentSecrets:
@@ -63,7 +75,9 @@ class CurrentSecrets:
         self.keyring: Keyring = _LiveKeyring(self._keys)
         self.configured_keys = keyring
         self.configured_token = token
-        self.box = RootCipher(shared) if shared else None
+        self._roots = shared.roots if shared else None
+        self._box = RootCipher(shared.roots) if shared else None
+        self._roots_row = RootsRow()
         self._view = view
         self._is_unproven = is_unproven
         self._rotating = shared.rotating if shared else None
@@ -98,10 +112,30 @@ class CurrentSecrets:
 
     def is_replicated(self, wanted: RotatingSecrets) -> bool:
         self._refresh()
-        return wanted == self._logged and wanted.revoked == self._row.revoked
+        is_logged = wanted == self._logged and wanted.revoked == self._row.revoked
+        return is_logged and self.box.is_current(self._row.sealed, _ROTATING)
+
+    def server_roots(self) -> ServerRoots | None:
+        """None without a `servers.join`."""
+        self._refresh()
+        return self._roots
+
+    def use_roots(self, roots: ServerRoots) -> None:
+        """Takes the same roots with one more key."""
+        self._roots = roots
+
+    def is_left_behind(self) -> bool:
+        """Whether the others sign with a root whose key this server never got."""
+        self._refresh()
+        return self._roots_row is not self._view()[SERVER_ROOTS]
+
+    @property
+    def box(self) -> RootCipher:
+        self._refresh()
+        assert self._box is not None  # a server with rotating secrets always has a box
+        return self._box
 
     def seal(self, wanted: RotatingSecrets) -> bytes:
-        assert self.box is not None  # a server with rotating secrets always has a box
         return self.box.seal(orjson.dumps(wanted.to_dict()), _ROTATING)
 
     def new_key(self) -> OperatorKey | None:
@@ -124,20 +158,32 @@ class CurrentSecrets:
         return self._keyring
 
     def _refresh(self) -> None:
-        row = self._view()[SECRETS]
+        state = self._view()
+        if state[SERVER_ROOTS] is not self._roots_row and not self._follow_roots(state[SERVER_ROOTS]):
+            return
+        row = state[SECRETS]
         if row is self._row:
             return
         self._row = row
         self._logged = None
         revoked = row.revoked
-        if self.box and self._rotating:
-            if text := self.box.open(row.sealed, _ROTATING):
+        if self._box and self._rotating:
+            if text := self._box.open(row.sealed, _ROTATING):
                 self._logged = RotatingSecrets.parse(text, "in the log")
                 self._rotating = self._rotating.merge(self._logged)
             else:  # the row comes from a restored snapshot, and was sealed under another root
                 revoked = (*revoked, row.accessor_id)
         self._record_revoked(revoked)
         self._recompute()
+
+    def _follow_roots(self, row: RootsRow) -> bool:
+        if self._roots:
+            if (roots := self._roots.after(row)) is None:
+                return False
+            self._roots = roots
+            self._box = RootCipher(roots)
+        self._roots_row = row
+        return True
 
     def _record_revoked(self, accessors: tuple[str, ...]) -> None:
         if self._rotating:

@@ -32,6 +32,7 @@ class Lease:
     troubles: tuple[tuple[str, str, str], ...] = ()  # each `Trouble` of the agent's last heartbeat
     cached: frozenset[str] | None = None  # the tokens that the agent has last listed
     outdated: set[str] = field(default_factory=set)  # the tokens that the next reply must name
+    roots_digest: bytes = b""  # of the servers' roots that the agent has saved
     asked: int = 0  # the calls of `outdate`
     answered: int = 0  # those of them that a heartbeat has answered
 

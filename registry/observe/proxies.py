@@ -66,6 +66,7 @@ class ProxyStatus:
     has_unsaved_rules: bool = False  # a restart could bring back older rules
     process_id: bytes = b""
     other_processes: int = 0  # of its instance, as after a hot restart
+    roots_digest: bytes = b""  # of the servers' roots that it has saved; only its own server knows it
 
     @property
     def is_too_old(self) -> bool:

@@ -14,6 +14,7 @@ from weft.kernel.errors import WeftError
 from weft.kernel.limits import BUNDLE_ROOTS_MAX
 from weft.pb.catalog.v1.peering_pb2 import PeerFence, PeerServers
 from weft.pb.peering.v1 import peering_pb2 as pb
+from weft.protocol.server_roots import roots_digest
 
 from ..catalog.cross_table.peerings import peering_command, update_link
 from ..catalog.state import State, WatchKey
@@ -65,6 +66,7 @@ class Session:
         self.inbox = Inbox(peering, accepts_roles=bool(self._consent))
         self.outbox: Outbox | None = None  # None until the peer's inventory arrives
         self.held_roots: tuple[bytes, ...] = ()  # digests of our CA roots that the peer has stored
+        self.server_roots_digest = b""  # of our servers' roots, as a dialler has stored them
         self.servers: PeerServers | None = None  # the inviting cluster's addresses and TLS roots
         self.clock_difference_ms = 0
         # These three times are by our wall clock, for display.
@@ -182,6 +184,7 @@ class Session:
         self.heartbeat_ms = self._parts.writer.now_ms()
         self.clock_difference_ms = beat.time_ms - self.heartbeat_ms
         self.held_roots = tuple(beat.held_roots[:BUNDLE_ROOTS_MAX])
+        self.server_roots_digest = beat.server_roots_digest
         if beat.HasField("servers"):
             validate_servers(beat.servers.addresses, beat.servers.roots_pem)
             self.servers = PeerServers(addresses=beat.servers.addresses, roots_pem=beat.servers.roots_pem)
@@ -274,9 +277,9 @@ class Session:
             await self._parts.log.read_index()
             beat = self._build_heartbeat()
             link = self._require_link(self._parts.log.view())
-            if not link.dials and announced != (
-                servers := self._parts.advertised_servers(has_external=bool(link.addresses))
-            ):
+            if link.dials:
+                beat.server_roots_digest = roots_digest(link.server_roots_pem)
+            elif announced != (servers := self._parts.advertised_servers(has_external=bool(link.addresses))):
                 beat.servers.CopyFrom(announced := servers)
             await self.wire.write(pb.Frame(heartbeat=beat))
             self._heartbeat_sent.set()

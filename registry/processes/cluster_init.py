@@ -32,7 +32,7 @@ from ca.server_identity import issue_server
 from weft.kernel.clock import utc_now
 from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, DataDirProblem
-from weft.kernel.files import read_secret, read_token, write_private
+from weft.kernel.files import atomic_write, read_bounded, read_key, read_secret, read_token, write_private
 from weft.kernel.presence import exists
 from weft.protocol.peers import server_name
 
@@ -41,6 +41,7 @@ from ..identity.cluster_secrets import ClusterSecrets
 from ..identity.join_text import PREFIX, SERVER_PREFIX, ServerJoinText
 from ..identity.management import derive_accessor
 from ..identity.serial import new_serial
+from ..identity.server_roots import load_key
 from ..replica.peer_tls import dns_names
 from .server_joining import fetch_secrets
 
@@ -105,22 +106,29 @@ class ManagedKeys:
     def write(self, now: datetime) -> None:
         """Writes the missing files. Raises EnvironmentProblem."""
         for path, text in (
-            (self.root, self.shared.root_pem),
             (self.operator, f"{self.shared.operator_key}\n"),
             (self.management, f"{self.shared.management_token}\n"),
         ):
             if not exists(path):
                 write_private(path, text.encode())
+        self._follow_roots(now)
+
+    def _follow_roots(self, now: datetime) -> None:
+        """Makes the certificate and `ca.pem` fit `servers.join`. An old root goes after its certificate."""
         self.renew_certificate(now)
+        pem = self.shared.roots.pem.encode()
+        if not exists(self.root) or read_bounded(self.root, str(self.root)) != pem:
+            write_private(self.root, pem)
+        self._share_roots()
 
     def renew_certificate(self, now: datetime) -> None:
-        """Reissues the certificate if half of its life is over, or a host is missing from it.
+        """Reissues the certificate if half of its life is over, a host is missing, or another root signs.
 
         Raises IssueRefused if the root is not valid now and there is no certificate to keep.
         """
         if not self._is_certificate_fresh(now):
-            root = self.shared.root
-            root_key = self.shared.root_key
+            root = self.shared.roots.signer
+            root_key = self.shared.roots.key
             if exists(self.certificate) and not root.not_valid_before_utc <= now < root.not_valid_after_utc:
                 return
             key = ec.generate_private_key(ec.SECP256R1())
@@ -148,7 +156,9 @@ class ManagedKeys:
                 write_private(self.management, f"{now.token}\n".encode())
         if shared != self.shared:
             write_private(self.servers_file, shared.to_json())
+        self._is_saved = False
         self.shared = shared
+        self._follow_roots(utc_now())
         self._is_saved = True
 
     def mark_joined(self) -> None:
@@ -168,18 +178,28 @@ class ManagedKeys:
     def copy_to_shared_dir(self, folder: Path) -> None:
         """Keeps copies of `ca.pem` and `services.token` in `folder`. Raises EnvironmentProblem."""
         self.share_dir = folder
-        for path in (self.root, self.services_file):
-            if exists(path):
-                write_private(folder / path.name, path.read_bytes())
-                if path == self.root:  # it is public, and the containers of other users need it
-                    (folder / path.name).chmod(0o644)
+        self._share_roots()
+        if exists(self.services_file):
+            write_private(folder / SERVICES_FILE, self.services_file.read_bytes())
+
+    def _share_roots(self) -> None:
+        if self.share_dir:
+            with atomic_write(self.share_dir / self.root.name) as file:
+                file.write(self.shared.roots.pem.encode())
+                os.fchmod(file.fileno(), 0o644)  # it is public, and the containers of other users need it
 
     def _is_certificate_fresh(self, now: datetime) -> bool:
         if not (exists(self.certificate) and exists(self.key)):
             return False
         leaf = x509.load_pem_x509_certificate(self.certificate.read_bytes())
         is_fresh = leaf.not_valid_before_utc <= now < leaf.not_valid_after_utc - CERTIFICATE_TTL / 2
-        return is_fresh and set(self._hosts) <= set(_subject_alt_names(leaf))
+        try:
+            key = load_key(read_key(self.key, "server key").decode())
+        except ValueError, TypeError:
+            return False
+        # A crash may come between the two files.
+        fits = leaf.public_key() == key.public_key() and leaf.issuer == self.shared.roots.signer.subject
+        return is_fresh and fits and set(self._hosts) <= set(_subject_alt_names(leaf))
 
 
 def _subject_alt_names(certificate: x509.Certificate) -> list[str]:
@@ -237,7 +257,7 @@ def _import_join_file(
         shared = asyncio.run(fetch_secrets(token, machine_name(), joining.asker))
     else:
         shared = ClusterSecrets.parse(text, where)
-    if not shared.root_key_pem:
+    if not shared.roots.key_pem:
         raise ConfigError(f"{where}: the cluster uses external certificates; pass this file as --ca-key-file")
     _check_datacenter(datacenter, shared, join_file)
     _write_join_progress(folder, replace(joining, source=""))

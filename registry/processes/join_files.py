@@ -1,7 +1,7 @@
 """Keeps `agents.join` on every server, and `services.token` if the cluster has that token.
 
-A valid file stays. An invalid file gets the cluster's token, or is removed if that token was revoked.
-Only `--share-dir` makes the token of `services.token`. Up to 0.5.0, `--init` did.
+A valid file stays, and pins the current roots. An invalid file gets the cluster's token, or is removed if
+that token was revoked. Only `--share-dir` makes the token of `services.token`. Up to 0.5.0, `--init` did.
 """
 
 import asyncio
@@ -9,6 +9,7 @@ import os
 import uuid
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -64,12 +65,11 @@ class JoinFiles:
         own: ManagedKeys,
         monotonic: Callable[[], float],
     ) -> None:
-        assert secrets.box is not None  # the server has its own keys
         self.is_founded = asyncio.Event()
         self._log = replica
         self._writer = writer
         self._keyring = secrets.keyring
-        self._box = secrets.box
+        self._secrets = secrets
         self._authenticator = authenticator
         self._own = own
         self._monotonic = monotonic
@@ -101,22 +101,23 @@ class JoinFiles:
     def _change_key(self, *files: str) -> tuple[object, ...]:
         state = self._log.view()
         trees = (_ByIdentity(state[JOIN_TOKENS]), _ByIdentity(state[TOKENS]), _ByIdentity(self._keyring.keys))
-        return (*files, *trees, state[AGENTS_TOKEN])
+        return (*files, *trees, state[AGENTS_TOKEN], self._own.shared.roots.pem)
 
     def _stored_token(self, state: State) -> str:
-        return self._box.open(state[AGENTS_TOKEN].sealed, _PURPOSE)
+        return self._secrets.box.open(state[AGENTS_TOKEN].sealed, _PURPOSE)
 
     def _verify_token(self, state: State, line: str) -> JoinToken | None:
         text = _parse_token(line)
-        if text is None or not set(text.pins) & set(root_pins(self._own.shared.root_pem)):
+        if text is None:
             return None
         row = join_secrets.verify_token(state, self._keyring, text.id, text.secret)
         return row if row and row.expires_ms > self._writer.now_ms() else None
 
     def _agents_token(self, state: State, line: str) -> str:
-        return next(
-            (token for token in (line, self._stored_token(state)) if self._verify_token(state, token)), ""
-        )
+        for token in (line, self._stored_token(state)):
+            if self._verify_token(state, token):
+                return str(replace(JoinText.parse(token), pins=root_pins(self._own.shared.roots.pem)))
+        return ""
 
     def _services_secret(self, state: State, secret: str) -> str:
         with suppress(TokenUnknown):
@@ -161,12 +162,12 @@ class JoinFiles:
             "", b"", "", prefix=True, description=MADE_BY_INIT, expires_ms=ends_ms, reusable=True
         )
         row, text = join_secrets.generate_token(
-            state, self._keyring, wish, self._own.shared.root_pem, os.urandom
+            state, self._keyring, wish, self._own.shared.roots.pem, os.urandom
         )
         await self._store_token(state, str(text), row)
 
     async def _store_token(self, state: State, line: str, row: JoinToken | None = None) -> None:
-        sealed = self._box.seal(line.encode(), _PURPOSE)
+        sealed = self._secrets.box.seal(line.encode(), _PURPOSE)
         await self._writer.propose(lambda stamp: save_agents_token(stamp, state[AGENTS_TOKEN], sealed, row))
         await self._log.read_index()
 

@@ -82,6 +82,7 @@ from ..observe.seen_calls import SeenCalls
 from ..observe.taps import TapHub
 from ..peering.dependencies import PeeringDeps
 from ..peering.links import PeerLinks
+from ..push.announcements import Announcements
 from ..push.lost_watch import watch_lost_instances
 from ..push.pusher import Pusher
 from ..push.shedding import shed_loop
@@ -92,6 +93,8 @@ from ..rollouts.canary.runner import Canaries
 from ..rollouts.experiments.injections import Injections
 from ..rollouts.experiments.runner import Experiments
 from ..rollouts.watch.runner import Watches
+from ..root_rotation.holders import Holders
+from ..root_rotation.steps import RootRotation
 from ..rpc.drains import Drains
 from ..rpc.interceptor import Interceptor
 from ..rpc.mesh import Mesh
@@ -453,7 +456,9 @@ class Registry:
             self.settings.limits.proxies,
             *observers,
             to_leader,
-            lambda: grpc_addresses(self.log.view(), self.grpc),
+            Announcements(
+                self.log, lambda: grpc_addresses(self.log.view(), self.grpc), lambda: self.identity.root_pem
+            ),
         )
         self.tasks.spawn_loop(self.mesh.end_streams_when_cut_off, "streams without a leader")
         self.tasks.spawn_loop(self.mesh.announcements.run, "announcements of the servers")
@@ -473,7 +478,12 @@ class Registry:
             )
         self._agents_port = port = AgentsPort(self._agents_port_dependencies(keys, to_leader, proof, gate))
         self._closers.append(port.close)
-        servers = Servers(self.aggregator, self.proxies, port.liveness, tap_hub, proof, rivals)
+        secrets = self.secrets.manager
+        holders = Holders(
+            self.log, self._members, secrets, self.identity, to_leader, proof, port.leases, self.proxies
+        )
+        self.tasks.spawn_loop(holders.run, "key of the servers' next root")
+        servers = Servers(self.aggregator, self.proxies, port.liveness, tap_hub, proof, rivals, holders)
         server = GrpcServer(self.mesh, registration, servers, self._build_peering(keys, draw), gate)
         self._closers.append(server.close)
         self._bind_grpc(server)
@@ -505,7 +515,8 @@ class Registry:
             peer_links=self.peer_links,
             restorer=Restorer(self.log, self._writer, keys.operator, os.urandom, rehearsal, replaced),
             enroller=port.enroller,
-            secrets=self.secrets.manager,
+            secrets=secrets,
+            root_rotation=RootRotation(self._writer, self._members, secrets, holders, self.peer_links),
             cluster_info=port.cluster_info,
             rivals=rivals,
             dns=self._dns_resolver(replace(self.settings.dns or NO_DNS, recursors=())),

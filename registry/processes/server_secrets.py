@@ -3,14 +3,13 @@
 import asyncio
 import os
 from collections.abc import Callable
-from dataclasses import replace
 
 import structlog
 
 from ca.errors import KeyUnusable
 from ca.sealing import Keyring
 from weft.kernel.addresses import join_host_port
-from weft.kernel.clock import Clock
+from weft.kernel.clock import Clock, utc_now
 from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable, WeftError
 
@@ -25,6 +24,7 @@ from ..identity.authenticator import Authenticator, Secrets
 from ..identity.bootstrap_reset import read_reset_index
 from ..identity.cluster_secrets import STALE_JOIN_FILE, ClusterSecrets, RotatingSecrets
 from ..identity.current_secrets import CurrentSecrets
+from ..identity.server_roots import ServerRoots
 from ..identity.signing_key import SigningKey
 from ..replica.port import Log
 from ..replica.writer import Writer
@@ -173,6 +173,12 @@ class ServerSecrets:
             if self._own and (current := self._held.rotating_secrets()):
                 await asyncio.to_thread(self._own.save_secrets, self._to_cluster_secrets(current))
 
+    async def renew_certificate(self) -> None:
+        """Raises IssueRefused, EnvironmentProblem."""
+        async with self._storing:
+            if self._own:
+                await asyncio.to_thread(self._own.renew_certificate, utc_now())
+
     def _to_cluster_secrets(self, rotating: RotatingSecrets) -> ClusterSecrets:
         if self._members:
             servers = [member.address for member in self._members.members()]
@@ -182,9 +188,10 @@ class ServerSecrets:
                 for server in registered_servers(self._log.view())
             ]
         addresses = tuple(sorted(filter(None, servers)))
-        if self._own:
-            return replace(self._own.shared, servers=addresses or self._own.shared.servers, rotating=rotating)
-        return ClusterSecrets(self._settings.datacenter, addresses, self._root_pem(), "", rotating)
+        if self._own and not addresses:
+            addresses = self._own.shared.servers
+        roots = self._held.server_roots() or ServerRoots(self._root_pem(), "")
+        return ClusterSecrets(self._settings.datacenter, addresses, roots, rotating)
 
     async def wait_for_join_files(self, failure: asyncio.Future[BaseException]) -> None:
         """At the first start, waits a limited time for the join files. Raises if the server fails."""

@@ -27,6 +27,7 @@ class OutgoingDelta(Struct, frozen=True):
     called: int | None = None
     heartbeat_ms: int = 0
     servers: tuple[str, ...] = ()
+    server_roots_pem: str = ""
 
 
 class DeltaEncoder:
@@ -46,6 +47,8 @@ class DeltaEncoder:
         head.heartbeat_ms = delta.heartbeat_ms
         if delta.servers:
             head.servers.extend(delta.servers)
+        if delta.server_roots_pem:
+            head.server_roots_pem = delta.server_roots_pem
         parts = [head.SerializeToString()]
         parts += [self._encode_upsert(upsert, delta.bases.get(upsert.name)) for upsert in delta.upserts]
         return b"".join(parts)

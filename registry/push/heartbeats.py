@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from weft.kernel.pacing import LoopLag, in_step
 from weft.kernel.troubles import HUNG_S
 from weft.pb.mesh.v1.mesh_pb2 import Heartbeat
+from weft.protocol.server_roots import DIGEST_BYTES
 
 from ..observe.comeback import SLOW_PERIOD_S, Comeback
 from ..observe.troubles import read_troubles
@@ -97,6 +98,7 @@ class Heartbeats:
         status.is_silent = False
         status.has_unsaved_rules = answer.has_unsaved_rules
         status.other_processes = answer.other_processes
+        status.roots_digest = answer.server_roots_digest[:DIGEST_BYTES]
         if status.data_plane is None:  # else the problems are those of the agent that subscribes for it
             status.set_troubles(read_troubles(answer.troubles))
         if self.members.get(stream):  # a proxy also sends one unasked

@@ -16,7 +16,7 @@ import structlog
 from weft.host.own_address import address_family
 from weft.host.shortage import is_shortage
 from weft.kernel.addresses import host_of, join_host_port, port_of
-from weft.kernel.aio import Tasks
+from weft.kernel.aio import Tasks, next_tick
 from weft.kernel.errors import PortTaken, WeftError
 from weft.pb.raft.v1 import raft_pb2 as pb
 
@@ -41,6 +41,7 @@ log = structlog.get_logger(__name__)
 BACKLOG = 128
 FOREIGN_CALLERS_MAX = 16
 ACCEPT_PAUSE_S = 0.1  # the pause after a failed accept
+ROOTS_POLL_S = 1.0
 
 
 class Host(OwnLog, Protocol):
@@ -107,6 +108,7 @@ class Listener:
     def start(self) -> None:
         if bound := self._socket:
             self._tasks.spawn_loop(lambda: self._accept(bound), "accepting servers")
+            self._tasks.spawn_loop(self._close_after_retirement, "connections under a retired root")
 
     async def close(self) -> None:
         await self._tasks.close()
@@ -116,6 +118,16 @@ class Listener:
             connection.close(NotReady("the server is shutting down"))
         for connection in tuple(self._connections):
             await connection.wait_closed()
+
+    async def _close_after_retirement(self) -> None:
+        """Makes every caller prove itself again once a root is no longer trusted."""
+        roots = self._contexts.roots()
+        while True:
+            await next_tick(ROOTS_POLL_S)
+            before, roots = roots, self._contexts.roots()
+            if before - roots:
+                for connection in tuple(self._connections):
+                    connection.close(NotReady("a root of the servers was retired"))
 
     async def _accept(self, bound: socket.socket) -> None:
         while True:

@@ -14,6 +14,7 @@ from cryptography import x509
 
 from weft.identity.tls import client_context, server_context
 from weft.protocol.peers import server_name
+from weft.protocol.server_roots import certificates_in
 
 from .errors import PeerRefused
 
@@ -60,6 +61,9 @@ class PeerContexts:
         """Returns the server context, which requires a client certificate under the root."""
         self._rebuild_if_changed()
         return self._server
+
+    def roots(self) -> frozenset[str]:
+        return certificates_in(self._material().roots_pem.decode("ascii", "replace"))
 
     def _rebuild_if_changed(self) -> None:
         tls = self._material()

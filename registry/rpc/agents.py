@@ -14,6 +14,7 @@ from weft.kernel.pacing import LoopLag, in_step
 from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.pb.agent.v1 import agent_pb2_grpc
 from weft.protocol.releases import is_too_old, too_old
+from weft.protocol.server_roots import DIGEST_BYTES, roots_digest
 
 from ..catalog import limits, rules
 from ..catalog.tables.acl_tokens import TOKENS
@@ -169,6 +170,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
                 reply.keepalive_ms = round(lease.keepalive_s * 1000)
                 reply.is_leaderless = not self._log.leader_contact()[0]
                 reply.now_unix_ms = int(self._clock.wall() * 1000)
+                reply.server_roots_pem = self._roots_for(lease)
                 question = lease.asked
                 reply.outdated_tokens[:] = lease.outdated
                 lease.outdated = set()
@@ -184,6 +186,10 @@ class Agents(agent_pb2_grpc.AgentsServicer):
                     raise Superseded(f"another machine holds the node {lease.node}")
         finally:
             self._lease_table.end(lease)
+
+    def _roots_for(self, lease: Held) -> str:
+        pem = self._cluster_info.roots_pem()
+        return pem if lease.roots_digest not in (b"", roots_digest(pem)) else ""
 
     def _next_keepalive_s(self) -> float:
         pause_s = self._lease_table.keepalive_s
@@ -224,6 +230,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             return False
         if kind != "keepalive":
             raise ProtocolViolation("after Hello, an agent may send only KeepAlive or Ending")
+        lease.roots_digest = request.keepalive.server_roots_digest[:DIGEST_BYTES]
         lease.troubles = read_troubles(request.keepalive.troubles)
         if not self._lease_table.renew(lease, self._monotonic()):
             raise Superseded(f"the agent of {lease.node} has opened a newer connection")

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Container, Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Any, NoReturn
 from weakref import WeakValueDictionary
@@ -29,6 +29,7 @@ from weft.protocol.features import (
 )
 from weft.protocol.lineage import METADATA_KEY as LINEAGE_KEY
 from weft.protocol.releases import is_too_old, too_old
+from weft.protocol.server_roots import DIGEST_BYTES
 
 from ..catalog.state import State
 from ..catalog.tables.credentials import CredentialRecord, watch_credential
@@ -62,10 +63,7 @@ Context = grpc.aio.ServicerContext[Any, Any]
 
 
 class Mesh(mesh_pb2_grpc.MeshServicer):
-    """The gRPC service for sidecars. Each call carries an instance's credential, and acts only for it.
-
-    `servers` returns the gRPC addresses of all servers.
-    """
+    """The gRPC service for sidecars. Each call carries an instance's credential, and acts only for it."""
 
     def __init__(
         self,
@@ -80,9 +78,9 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
         proxies: Proxies,
         lag: LoopLag,
         to_leader: LeaderClient | None,
-        servers: Callable[[], tuple[str, ...]],
+        announcements: Announcements,
     ) -> None:
-        self.announcements = Announcements(replica, servers)
+        self.announcements = announcements
         self._aggregator = aggregator
         self._log = replica
         self._lag = lag
@@ -141,6 +139,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 status.features = _FEATURES.intersection(hello.features)
                 status.process_id = hello.process_id[:PROCESS_ID_BYTES]
                 status.other_processes = hello.other_processes
+                status.roots_digest = hello.server_roots_digest[:DIGEST_BYTES]
                 if hello.HasField("data_plane"):
                     status.set_data_plane(hello.data_plane)
                 _refuse_if_too_old(status)
@@ -158,7 +157,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
         heartbeats = Heartbeats(self.pusher.streams, self._lag, self._aggregator.comeback)
         if ONE_HEARTBEAT in features:
             heartbeats = self._heartbeats.setdefault(context.peer(), heartbeats)
-        announcing = self.announcements.to(stream) if SERVERS in features else nullcontext()
+        announcing = self.announcements.to(stream, wants_addresses=SERVERS in features)
         beating = heartbeats.to(stream) if HEARTBEATS in features else nullcontext()
         with self.pusher.subscribe(stream), announcing, beating:
             await run_until_first(self._write(stream, context), self._read(stream, heartbeats, context))

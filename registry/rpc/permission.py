@@ -37,6 +37,7 @@ RULES: Mapping[str, MethodRule] = {
     "/weft.server.v1.Servers/Proxies": MethodRule(AuthKind.SERVER),
     "/weft.server.v1.Servers/ReportAgents": MethodRule(AuthKind.SERVER),
     "/weft.server.v1.Servers/Meet": MethodRule(AuthKind.SERVER),
+    "/weft.server.v1.Servers/Roots": MethodRule(AuthKind.SERVER),
     "/weft.server.v1.Servers/Tap": MethodRule(AuthKind.SERVER),
     "/weft.agent.v1.Agents/Renew": MethodRule(AuthKind.CERTIFICATE, writes=True),
     "/weft.agent.v1.Agents/Lease": MethodRule(AuthKind.CERTIFICATE),

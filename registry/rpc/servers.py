@@ -20,6 +20,7 @@ from ..observe.agent_contact import hear_agents
 from ..observe.aggregator import Aggregator
 from ..observe.proxies import Proxies, proxies_response
 from ..observe.taps import TapHub, to_tap_response
+from ..root_rotation.holders import Holders
 from .respond import abort
 
 TAP_WAIT_S = 1.0  # a tap stream sends a message at least this often, even an empty one, as a heartbeat
@@ -38,7 +39,9 @@ class Servers(server_pb2_grpc.ServersServicer):
         tap_hub: TapHub,
         proof: ServerProof,
         rivals: Rivals,
+        holders: Holders,
     ) -> None:
+        self._holders = holders
         self._rivals = rivals
         self._proxies = proxies
         self._aggregator = aggregator
@@ -85,6 +88,13 @@ class Servers(server_pb2_grpc.ServersServicer):
             await abort(context, error)
         self._rivals.on_meeting(request)
         return self._rivals.describe_self()
+
+    async def Roots(self, request: pb.RootsRequest, context: Context) -> pb.RootsResponse:
+        try:
+            self._authenticate(context)
+            return await self._holders.answer(request)
+        except Exception as error:
+            await abort(context, error)
 
     async def Tap(self, request: pb.TapRequest, context: Context) -> AsyncIterator[pb.TapResponse]:
         """Streams the requests tapped at this server's sidecars, until the caller leaves or time is up."""

@@ -1,11 +1,13 @@
 """The state directory lets a sidecar restart while the registry is down.
 
-`config` holds the last applied resources, `svid.pem` the certificate chain and key, and `servers` the
-servers' addresses. The files are replaced atomically, and only their owner can read them.
+`config` holds the last applied resources, `svid.pem` the certificate chain and key, `servers` the
+servers' addresses, and `server-roots` their roots after a rotation.
+The files are replaced atomically, and only their owner can read them.
 """
 
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -19,8 +21,16 @@ from weft.kernel.limits import CONFIG_MESSAGE_BYTES_MAX
 from weft.kernel.saver import Saver, saver_of
 from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.identity import Svid, svid_of_pem
-from weft.mesh_client.saved_servers import SERVERS_FILE, encode_servers, load_servers
+from weft.mesh_client.saved_servers import (
+    ROOTS_FILE,
+    SERVERS_FILE,
+    encode_roots,
+    encode_servers,
+    load_roots,
+    load_servers,
+)
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.protocol.server_roots import certificates_in
 
 MAGIC = b"weft sidecar state "
 VERSION = b"2"
@@ -40,6 +50,7 @@ class StateDir:
         self.config = path / "config"
         self.svid = path / "svid.pem"
         self.servers = path / SERVERS_FILE
+        self.server_roots = path / ROOTS_FILE
         self.rules: dict[str, str] = {}  # of the newest configuration that was loaded or queued
         self._instance_key = instance_key
         try:
@@ -79,6 +90,11 @@ class StateDir:
     def load_servers(self, credential: Credential) -> tuple[str, ...]:
         """Returns the servers that a sidecar has learned with this credential. A newer one names its own."""
         return load_servers(self.servers.parent, credential.secret)
+
+    def with_saved_roots(self, credential: Credential) -> Credential:
+        """Returns the credential with the roots that a sidecar has learned since it was made."""
+        pem = load_roots(self.server_roots.parent, _origin(credential))
+        return replace(credential, registry_ca_pem=pem) if certificates_in(pem) else credential
 
     def _parse_config(self, content: bytes) -> tuple[dict[str, mesh_pb2.Resource], int] | None:
         digest = content[:32]
@@ -125,6 +141,10 @@ def _rule_versions(resources: Mapping[str, mesh_pb2.Resource]) -> dict[str, str]
     return {name: resource.version for name, resource in resources.items() if not name.startswith(lists)}
 
 
+def _origin(credential: Credential) -> str:
+    return f"{credential.secret} {credential.registry_ca_pem}"
+
+
 def _read(path: Path, what: str) -> bytes:
     try:
         return read_private(path, what, CONFIG_MESSAGE_BYTES_MAX)
@@ -160,6 +180,10 @@ class StateWriter:
 
     def queue_servers(self, credential: Credential, addresses: Sequence[str]) -> None:
         self._saver.save(self._directory.servers, encode_servers(credential.secret, addresses))
+
+    async def save_roots(self, credential: Credential, pem: str) -> bool:
+        self._saver.save(self._directory.server_roots, encode_roots(_origin(credential), pem))
+        return not await self._saver.flush()
 
     async def flush(self) -> None:
         await self._saver.flush()

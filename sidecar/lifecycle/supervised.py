@@ -21,6 +21,9 @@ class Supervisor(Protocol):
     def rows(self) -> Rows | None:
         """Those of mesh discovery, or None without it."""
 
+    async def save_roots(self, pem: str) -> bool:
+        """Puts the servers' new roots into the credential. Returns whether the next start will have them."""
+
     def handover_socket(self, state_dir: Path) -> PrivateSocket: ...
 
     async def before_takeover(self) -> None:

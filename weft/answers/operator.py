@@ -303,6 +303,11 @@ class Secrets(TypedDict):
     SealedByOlderKeys: Annotated[int, "The number of secrets that still wait for the new key."]
 
 
+class ServerRoots(TypedDict):
+    Changed: Annotated[bool, "False if the step was taken before."]
+    ServerCAPEM: Annotated[str, "The content of `ca.pem`: the roots to trust from now on, oldest first."]
+
+
 class ClusterKeys(TypedDict):
     """The format of `servers.join`."""
 
@@ -317,6 +322,11 @@ class ClusterKeys(TypedDict):
     Servers: list[str]
     RetiredOperatorKeys: list[str]
     RevokedAccessors: list[str]
+    NextServerCAKeyPEM: NotRequired[Annotated[str, "Only while the servers' root is rotated."]]
+    ServerCAGeneration: NotRequired[
+        Annotated[int, "From version 2, which the first rotation of that root brings."]
+    ]
+    FormerServerCAKeyPEMs: NotRequired[Annotated[list[str], "From version 2. They open older snapshots."]]
 
 
 INLINE = (CaSettings, Load, KnownServer, RaftServer, SerfHealth, Root, NamedSecret, Chained)

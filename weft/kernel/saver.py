@@ -50,6 +50,10 @@ class Saver:
         """Whether content that was queued with `is_old_unsafe` is not on the disk yet, for any reason."""
         return bool(self._unsafe)
 
+    def is_saved(self, path: Path) -> bool:
+        """Whether all that was queued for `path` is on the disk."""
+        return path not in self._waiting and path not in self._batch
+
     def save(self, path: Path, content: Content, *, is_old_unsafe: bool = False) -> None:
         """Queues `content` to be written to `path`, or None to delete the file. Never blocks or raises.
 

@@ -34,6 +34,7 @@ from .errors import CallBroken, CredentialRejected, CredentialSuspended, Registr
 from .heartbeats import Watchdog, own_troubles
 from .links import Link, Links
 from .patches import apply_patch
+from .pinned_roots import PinnedRoots
 from .server_list import ServerList
 
 SIGN_TIMEOUT_S = 10.0  # a signature takes milliseconds; a leader election seconds
@@ -71,7 +72,7 @@ class Session:
 
     The session begins with the servers in the credential, and then follows the list that a server announces
     on the subscription. It passes each new list to `on_servers`, so that the next session can `begin_with`
-    it. An address proves nothing: every server must present a certificate under the credential's root.
+    it. An address proves nothing: every server must present a certificate under one of `roots`.
 
     `newest` returns the addresses that another source knows now, or (). They replace those in the credential.
     If `addresses` are given, the session uses only these, in their order.
@@ -96,7 +97,7 @@ class Session:
         self._on_servers = on_servers
         self._credential = credential
         self._lineage = Lineage()  # the newest that a server has sent; older branches refuse our calls
-        self._root = credential.registry_ca_pem.encode()
+        self.roots = PinnedRoots(credential.registry_ca_pem)
         self._given = tuple(addresses) or shuffled(credential.registry_addresses)
         self.learned: tuple[str, ...] = ()  # the last list that a server has announced
         self._servers = ServerList((), lambda: 0.0, time.monotonic())  # it keeps the order that it is given
@@ -112,6 +113,10 @@ class Session:
         self.has_unsaved_rules: Callable[[], bool] = lambda: False  # a restart would bring back older rules
         self.other_processes: Callable[[], int] = lambda: 0  # of this instance, as after a hot restart
         self._process_id = os.urandom(PROCESS_ID_BYTES)
+
+    @property
+    def _root(self) -> bytes:
+        return self.roots.pem.encode()
 
     @property
     def _metadata(self) -> tuple[tuple[str, str], ...]:
@@ -190,6 +195,7 @@ class Session:
         first = mesh_pb2.SubscribeRequest(hello=hello)
         first.hello.process_id = self._process_id
         first.hello.other_processes = self.other_processes()
+        first.hello.server_roots_digest = self.roots.saved_digest
         first.hello.features.append(HEARTBEATS)
         if self._is_shared:
             first.hello.features.append(ONE_HEARTBEAT)
@@ -214,6 +220,10 @@ class Session:
                     if delta.servers:
                         self._on_announcement(delta.servers)
                         continue
+                    if delta.server_roots_pem:
+                        self.roots.follow(delta.server_roots_pem)
+                        tasks.spawn(self.roots.keep(self.send_heartbeat), "saving the servers' roots")
+                        continue
                     self._failed_dials = 0
                     self._failed_openings = 0
                     self._tried.clear()
@@ -232,6 +242,8 @@ class Session:
             self._outbox = None
             link.watchdogs.discard(watchdog)
             await tasks.close()
+            if link.root != self._root:  # gRPC would dial again by itself, and trust the old roots
+                await self.close()
         raise RegistryUnreachable(f"registry {link.address} ended the stream")
 
     async def _answer(
@@ -249,6 +261,7 @@ class Session:
             troubles=self._reported,
             has_unsaved_rules=self.has_unsaved_rules(),
             other_processes=self.other_processes(),
+            server_roots_digest=self.roots.saved_digest,
         )
         return mesh_pb2.SubscribeRequest(heartbeat=heartbeat)
 

@@ -11,7 +11,6 @@ import structlog
 from click.decorators import FC
 
 from weft.kernel.addresses import join_host_port
-from weft.kernel.clock import utc_now
 from weft.kernel.errors import WeftError
 from weft.kernel.files import read_certificates
 
@@ -147,19 +146,19 @@ def with_certificate_renewal(
 
     def on_start(registry: Registry) -> None:
         announce(registry)
-        registry.tasks.spawn_loop(partial(_renew_certificate_loop, own), "the server's certificate")
+        registry.tasks.spawn_loop(partial(_renew_certificate_loop, registry), "the server's certificate")
         if files := registry.secrets.files:
             registry.tasks.spawn(_print_cluster_files(own, files.is_founded), "the files of a new cluster")
 
     return on_start
 
 
-async def _renew_certificate_loop(own: ManagedKeys) -> None:
+async def _renew_certificate_loop(registry: Registry) -> None:
     last_error = ""
     while True:
         await asyncio.sleep(RENEW_POLL_S)
         try:
-            await asyncio.to_thread(own.renew_certificate, utc_now())
+            await registry.secrets.renew_certificate()
         except WeftError as error:
             if last_error != str(error):
                 log.error("failed to renew the server's certificate", error=str(error))

@@ -26,7 +26,7 @@ EPILOG = """
 \b
 The first server, another server, and a machine with services:
   weft join --init 10.0.0.1 --datacenter east
-  weft join --as-server 10.0.0.1 --token-file servers.join
+  weft join --as-server 10.0.0.1 --token-file server.token
   weft join 10.0.0.1 --token-file vm1.join
 
 \b

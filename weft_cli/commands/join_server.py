@@ -96,7 +96,7 @@ def _root_pins(secret: str, where: str) -> set[bytes]:
 
     secret = secret.strip()
     if secret.startswith("{"):
-        return set(root_pins(ClusterSecrets.parse(secret, where).root_pem))
+        return set(root_pins(ClusterSecrets.parse(secret, where).roots.pem))
     if secret.startswith(SERVER_PREFIX):
         return set(ServerJoinText.parse(secret, where).token.pins)
     raise ConfigError(f"{where}: not a server join token; create one: weft join-token create --server")

@@ -68,7 +68,7 @@ def create(
 
     \b
       weft join-token create --node vm-1 --service orders > vm-1.join; chmod 600 vm-1.join
-      weft join-token create --server > servers.join; chmod 600 servers.join
+      weft join-token create --server > server.token; chmod 600 server.token
 
     Copy the file to the new machine. The token contains a fingerprint of the servers' root certificate. The
     machine sends the secret only to a server with that root.

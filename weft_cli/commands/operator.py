@@ -14,7 +14,7 @@ from ..client.api_options import api_options
 from ..client.enforcement import enforced_option
 from ..client.writes import show_write, was_deleted, write
 from ..views.output import say, show, show_result, takes_format
-from .rotate import rotate_key, rotate_management_token
+from .rotate import retire_server_root, rotate_key, rotate_management_token, rotate_server_root
 
 CONFIGURATION = "/v1/operator/raft/configuration"
 AUTOPILOT = "/v1/operator/autopilot/configuration"
@@ -31,6 +31,8 @@ def command() -> None:
 
 command.add_command(rotate_key)
 command.add_command(rotate_management_token)
+command.add_command(rotate_server_root)
+command.add_command(retire_server_root)
 
 
 @command.group()

@@ -1,4 +1,4 @@
-"""`weft operator rotate-key` and `rotate-management-token`: replace a secret on all servers."""
+"""The commands of `weft operator` that replace a secret on all servers."""
 
 import os
 import time
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from weft.answers.operator import Secrets
+from weft.answers.operator import Secrets, ServerRoots
 from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.codes import Code
 from weft.kernel.errors import Unavailable, WeftError
@@ -18,7 +18,9 @@ from weft.kernel.presence import exists
 
 from ..client.api_options import api_options
 from ..client.holdings import Holder, fetch_holdings
+from ..client.writes import show_write
 from ..doctor.finding import format_names
+from ..options.changes import accept_option
 from ..views.output import say, show_result, takes_format
 from ..views.progress import working
 
@@ -28,10 +30,9 @@ POLL_S = 0.2
 # `rotate-key` gives up after this long without progress. That outlasts an election, and the leader
 # re-encrypts 1,000 tokens a second.
 STALL_S = 30.0
-NEXT = (
-    "Older copies of servers.join no longer admit servers. "
-    "Make a new backup: weft backup DIR --keys-file FILE"
-)
+NEW_BACKUP = "Make a new backup: weft backup DIR --keys-file FILE"
+NEXT = f"Older copies of servers.join no longer admit servers. {NEW_BACKUP}"
+CA_COPIES = "your copies of ca.pem (--ca-file, WEFT_CACERT, --tls-ca, Prometheus)"
 
 
 @click.command("rotate-key")
@@ -59,6 +60,42 @@ def rotate_key(api: ApiClient, form: str) -> None:
             if status["SealedByOlderKeys"] < left:
                 ends = time.monotonic() + STALL_S
     show_result(form, status, f"The operator key is now {status['OperatorKey']}. {NEXT}")
+
+
+@click.command("rotate-server-root")
+@api_options
+@takes_format
+def rotate_server_root(api: ApiClient, form: str) -> None:
+    """Add a new root for the servers' own certificates, without restarts.
+
+    Servers, agents, proxies and peers then trust both roots. The old one signs until retire-server-root.
+    """
+    roots: ServerRoots = api.call("POST", "/v1/operator/rotate-server-root")
+    lines = (
+        "The servers have a new root beside the old one.",
+        f"Replace {CA_COPIES} with a server's keys/ca.pem, which has both.",
+        f"Then run: weft operator retire-server-root{api.cluster_flag}",
+    )
+    show_write(form, roots, *lines, has_changed=roots["Changed"])
+
+
+@click.command("retire-server-root")
+@accept_option()
+@api_options
+@takes_format
+def retire_server_root(api: ApiClient, form: str, accept: tuple[str, ...]) -> None:
+    """Finish rotate-server-root: the new root signs, and nobody trusts the old one.
+
+    It is refused while a machine, a proxy, a peer or a join token may still need the old root. Weft cannot
+    see your copies of ca.pem, so replace those first.
+    """
+    roots: ServerRoots = api.call("POST", "/v1/operator/retire-server-root", {"accept": accept})
+    lines = (
+        "The servers have one root.",
+        f"Replace {CA_COPIES} with a server's keys/ca.pem, so that none trusts an old root.",
+        NEW_BACKUP,
+    )
+    show_write(form, roots, *lines, has_changed=roots["Changed"])
 
 
 @click.command("rotate-management-token")

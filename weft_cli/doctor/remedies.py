@@ -104,8 +104,8 @@ class Remedies:
         """Returns the commands that add a server on a new machine, which must have Weft installed."""
         if not (self.has_units and self.has_own_keys):
             return self.issue_server_token(NEW_MACHINE)
-        token = self.deliver_secret("join-token create --server", NEW_MACHINE, "/root/servers.join")
-        join = f"weft join --as-server {self.join_address} --token-file /root/servers.join"
+        token = self.deliver_secret("join-token create --server", NEW_MACHINE, "/root/server.token")
+        join = f"weft join --as-server {self.join_address} --token-file /root/server.token"
         return *token, Step(NEW_MACHINE, join)
 
     def copy_token(self, source: str, machine: str) -> tuple[Step, ...]:

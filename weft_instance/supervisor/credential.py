@@ -106,6 +106,9 @@ class CredentialFile:
                 await self._keep(replace(saved, registry_addresses=addresses))
                 log.info("server addresses changed", addresses=addresses)
 
+    async def save_roots(self, pem: str) -> bool:
+        return self._current is None or await self._keep(replace(self._current, registry_ca_pem=pem))
+
     async def deregister(self, *, is_outage: bool) -> None:
         """Deregisters the instance and deletes its credential file. During an outage the file is kept. The
         servers have not revoked the credential then, and the next start can use it without them."""
@@ -118,12 +121,14 @@ class CredentialFile:
         if self.path and not is_outage and not await asyncio.to_thread(self._registration.detect_outage):
             await self._keep(None)
 
-    async def _keep(self, credential: Credential | None) -> None:
+    async def _keep(self, credential: Credential | None) -> bool:
+        """Returns False if the file is not written yet."""
         self._current = credential
-        if self.path:
-            saver = saver_of(self.path.parent)
-            saver.save(self.path, credential.to_json() if credential else None)
-            await saver.flush()
+        if self.path is None:
+            return True
+        saver = saver_of(self.path.parent)
+        saver.save(self.path, credential.to_json() if credential else None)
+        return not await saver.flush()
 
     async def _try_register(self) -> WeftError | None:
         """Tries to register once. Returns a transient error, and raises a permanent one as ApiError."""

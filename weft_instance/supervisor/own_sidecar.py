@@ -69,6 +69,10 @@ class OwnSidecar:
     def rows(self) -> Rows | None:
         return self.get_rows() if self.get_rows else None
 
+    async def save_roots(self, pem: str) -> bool:
+        assert self._credential is not None  # for the type checker
+        return await self._credential.save_roots(pem)
+
     def handover_socket(self, state_dir: Path) -> PrivateSocket:
         return self._home.handover_socket(state_dir)
 

@@ -64,6 +64,7 @@ if TYPE_CHECKING:  # an agent does not load these
     from ...rollouts.canary.runner import Canaries
     from ...rollouts.experiments.injections import Injections
     from ...rollouts.watch.runner import Watches
+    from ...root_rotation.steps import RootRotation
     from ...ui.prometheus import Prometheus
     from ..review import Review
 
@@ -105,6 +106,7 @@ class ServerDependencies:
     restorer: Restorer
     enroller: Enroller
     secrets: SecretsManager
+    root_rotation: RootRotation
     cluster_info: ClusterInfo
     rivals: Rivals
     dns: DnsResolver  # answers on behalf of agents

@@ -1,6 +1,6 @@
 """Rotates the servers' secrets, backs them up, and hands them to a new server."""
 
-from typing import TypedDict
+from typing import Annotated, TypedDict
 
 import structlog
 
@@ -12,14 +12,15 @@ from ..http.declare import Routes, first
 from ..http.disk_full_reads import backup_route
 from ..http.errors import BadRequest
 from ..http.handling import Call
-from ..http.operation import CONFLICT, INTERNAL, Rights
+from ..http.operation import CONFLICT, INTERNAL, Rights, Status, Text
 from ..http.permission import (
     ACL_WRITE,
     OPEN,
     OPERATOR_READ,
 )
 from ..http.respond import JSON_TYPE, Reply
-from ..http.route import with_meta
+from ..http.route import at_leader, with_meta
+from ..review import ACCEPT
 
 log = structlog.get_logger(__name__)
 
@@ -42,6 +43,10 @@ class ServerJoin(TypedDict):
 
 INLINE = (ServerJoin,)
 _MANAGEMENT = (Rights("`operator:write`"), first(require_management))
+_OF_ROOT = (*_MANAGEMENT, at_leader)
+_IN_USE = Status(
+    409, Annotated[Text, "A server lacks the new root, or others may and `accept` does not fit."]
+)
 
 
 @ROUTES.add("GET /v1/operator/secrets", OPERATOR_READ, answers.Secrets, with_meta)
@@ -77,6 +82,25 @@ async def rotate_management_token(call: Call, body: TokenSecret) -> Reply:
     """Replace the management token."""
     await call.parts.server.secrets.rotate_token(body["Token"])
     return await get_status(call)
+
+
+@ROUTES.add("POST /v1/operator/rotate-server-root", ACL_WRITE, answers.ServerRoots, *_OF_ROOT, CONFLICT)
+async def rotate_server_root(call: Call) -> Reply:
+    """Add a new root for the servers' certificates. The old one signs until it is retired."""
+    return _roots_reply(call, has_changed=await call.parts.server.root_rotation.begin())
+
+
+@ROUTES.add(
+    "POST /v1/operator/retire-server-root", ACL_WRITE, answers.ServerRoots, *_OF_ROOT, ACCEPT, _IN_USE
+)
+async def retire_server_root(call: Call) -> Reply:
+    """Let the servers' new root sign, and end the trust in the old one."""
+    return _roots_reply(call, has_changed=await call.parts.server.root_rotation.retire(ACCEPT.of(call.query)))
+
+
+def _roots_reply(call: Call, *, has_changed: bool) -> Reply:
+    pem = call.parts.server.secrets.current().roots.pem
+    return call.json(answers.ServerRoots(Changed=has_changed, ServerCAPEM=pem))
 
 
 @ROUTES.add("PUT /v1/join/server", OPEN, answers.ClusterKeys, INTERNAL)

@@ -22,7 +22,15 @@ from ..tables.acl_policies import (
 )
 from ..tables.acl_tokens import TOKENS, Token, put_token, token_from_pb, token_to_pb, validate_token
 from ..tables.authority import read_authority
-from ..tables.cluster_secrets import AGENTS_TOKEN, SECRETS, WATCH_SECRETS, AgentsToken, SecretsRow
+from ..tables.cluster_secrets import (
+    AGENTS_TOKEN,
+    SECRETS,
+    SERVER_ROOTS,
+    WATCH_SECRETS,
+    AgentsToken,
+    RootsRow,
+    SecretsRow,
+)
 from ..tables.join_tokens import (
     JOIN_TOKENS,
     JoinToken,
@@ -53,6 +61,12 @@ def set_secrets(
         revoked=revoked,
     )
     return _build_command(stamp, pb.ChangeSecrets(set=change))
+
+
+def set_server_roots(stamp: Stamp, pem: str, generation: int, *, is_switched: bool) -> Command:
+    """Builds a step in a rotation of the servers' root. It fails with Conflict if that step was taken."""
+    change = pb.SetServerRoots(pem=pem, is_switched=is_switched, generation=generation)
+    return _build_command(stamp, pb.ChangeSecrets(set_server_roots=change))
 
 
 def redeem_server_token(stamp: Stamp, row: JoinToken, node: str, asker_digest: bytes) -> Command:
@@ -105,6 +119,8 @@ def _apply_change_secrets(draft: Draft, command: pb.ChangeSecrets) -> str:
             _redeem_token(draft, command.redeem_token)
         case "keep_agents_token":
             _save_agents_token(draft, command.keep_agents_token)
+        case "set_server_roots":
+            _set_server_roots(draft, command.set_server_roots)
         case _:
             raise InvalidCommand("change: name what to change")
     return ""
@@ -135,6 +151,15 @@ def _set_secrets(draft: Draft, command: pb.SetSecrets) -> None:
     )
     draft.put_single(SECRETS, row)
     draft.touched.update((WATCH_SECRETS, WATCH_ACL))
+
+
+def _set_server_roots(draft: Draft, command: pb.SetServerRoots) -> None:
+    before = draft.state[SERVER_ROOTS]
+    if command.generation <= before.generation:
+        raise Conflict("the servers' roots have changed meanwhile; try again")
+    changed_ms = before.changed_ms if command.pem == before.pem else draft.now_ms
+    draft.put_single(SERVER_ROOTS, RootsRow(command.pem, command.is_switched, command.generation, changed_ms))
+    draft.touched.add(WATCH_SECRETS)
 
 
 def _redeem_token(draft: Draft, command: pb.RedeemServerToken) -> None:

@@ -31,5 +31,15 @@ class AgentsToken(NamedTuple):
     sealed: bytes = b""
 
 
+class RootsRow(NamedTuple):
+    """The servers' roots, once they have been rotated. A restore keeps this row, and it holds no key."""
+
+    pem: str = ""  # oldest first
+    is_switched: bool = False  # the newest signs, and not the oldest
+    generation: int = 0
+    changed_ms: int = 0  # when `pem` last changed
+
+
+SERVER_ROOTS = Single(Layout("server_roots", RootsRow), place=135, default=RootsRow())
 SECRETS = Single(Layout("cluster_secrets", SecretsRow), place=70, default=SecretsRow())
 AGENTS_TOKEN = Single(Layout("agents_token", AgentsToken), place=71, default=AgentsToken())

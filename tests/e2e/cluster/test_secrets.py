@@ -3,14 +3,16 @@
 import base64
 import json
 import os
+import re
 import shutil
 from pathlib import Path
 
 import pytest
 
 from registry.identity.cluster_secrets import STALE_JOIN_FILE, ClusterSecrets
+from tests.support.forking import WEFT
 from tests.support.other_programs.etcd import running_etcd
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port
 from tests.support.real_processes.released import SECOND_RELEASE, released_weft
 from tests.support.real_processes.servers import TOKEN, LoopbackServers, Process, Server, running_servers
 from tests.support.refusals import id_in
@@ -304,7 +306,8 @@ def test_upgrade_repairs_join_file_left_stale_by_old_rotation(site):
 def test_rotation_with_custom_certificates_points_to_manual_procedure(site):
     with running_servers(site.folder, 1) as cluster:
         server, new = cluster.servers[0], "a-new-token-for-this-test"
-        assert "by hand" in site.weft(server, "operator", "rotate-key", code=1)
+        for command in ("rotate-key", "rotate-server-root"):
+            assert "by hand" in site.weft(server, "operator", command, code=1)
         assert "by hand" in site.weft(
             server, "operator", "rotate-management-token", "--out", site.token, code=1
         )
@@ -323,3 +326,85 @@ def test_rotation_with_custom_certificates_points_to_manual_procedure(site):
         until_works(server, new)
         assert status_of(server, TOKEN) == 403
         assert json.loads(server.call("GET", "/v1/join-tokens", None, new)[2]) == []
+
+
+def roots_of(agent) -> str:
+    return json.loads(text(agent.data / "membership.json"))["registry_ca_pem"]
+
+
+def until_joined(site, agent) -> None:
+    def is_joined():
+        _, _, body = agent.call("GET", "/v1/agent/membership", None, text(site.token))
+        return json.loads(body)["State"] == "joined"
+
+    eventually(is_joined, f"{agent.name} holds its lease", despite=ValueError)
+
+
+def node_token(site, at, node) -> Path:
+    file = site.folder / f"{node}.join"
+    write_private(file, site.weft(at, "join-token", "create", "--node", node).encode())
+    return file
+
+
+def sidecar(site, at, name, *flags) -> Child:
+    definition, credential = site.folder / f"{name}.json", site.folder / f"{name}.credential"
+    if not credential.exists():
+        service = {"name": name, "port": free_port(), "connect": {"sidecar_service": {"port": free_port()}}}
+        definition.write_text(json.dumps({"service": service}))
+        site.weft(at, "services", "register", definition, "--credential", credential)
+    ready = site.folder / f"{name}.ready"
+    ready.unlink(missing_ok=True)
+    command = [*WEFT, "sidecar", f"--credential={credential}", f"--ready-file={ready}", *flags]
+    child = Child(command, site.folder / f"{name}.log")
+    eventually(ready.exists, f"{name} serves", child=child)
+    return child
+
+
+def test_old_server_root_retires_only_by_consent_and_is_never_trusted_again(site):
+    first = site.found()
+    on, off = (site.agent(first, node_token(site, first, name)) for name in ("vm1", "vm2"))
+    until_joined(site, off)
+    off.stop()
+    old_keys, state = site.copy(first, "servers.join"), f"--state-dir={site.folder / 'web.state'}"
+    site.weft(first, "snapshot", "save", site.folder / "old.snap")
+    retire = ("operator", "retire-server-root")
+    with sidecar(site, first, "web", state), sidecar(site, first, "forgetful"):
+        assert "unchanged" not in site.weft(first, "operator", "rotate-server-root")
+        assert "unchanged" in site.weft(first, "operator", "rotate-server-root")
+        assert STALE_JOIN_FILE in refusal(site.new(f"--join-file={old_keys}"))
+        second = site.join(site.server_token(first))
+        said = site.weft(second, *retire, code=1)
+        named = re.findall(r"the (?:machine|proxy of|agent of) (\S+)", said)
+        assert named == ["vm2", "dc1/s1/forgetful"], said
+        site.weft(second, *retire, "--accept", id_in(said))
+        assert "unchanged" in site.weft(first, *retire)
+        new = kept(first, "ca.pem")
+        assert new.count("BEGIN") == 1
+        assert new not in ClusterSecrets.read(old_keys).roots.pem
+        eventually(
+            lambda: roots_of(on).strip() == kept(second, "ca.pem") == new, "all have only the new root"
+        )
+    with sidecar(site, first, "web", state):
+        eventually(
+            lambda: b"synced" in first.call("GET", "/v1/mesh/proxies", None, text(site.token))[2], "web"
+        )
+
+    node_token(site, first, "vm2")
+    off.start()
+    until_joined(site, off)
+    first.call("PUT", "/v1/snapshot", (site.folder / "old.snap").read_bytes(), text(site.token))
+    assert "snapshot" in first.said()
+    assert "unchanged" in site.weft(first, *retire)
+    assert kept(first, "ca.pem") == new
+
+    for server in (second, first):
+        server.kill()
+    shutil.rmtree(first.data)
+    first.flags = (*first.flags, f"--join-file={old_keys}")
+    first.start()
+
+    def refuses_the_old_root():
+        return b"has not signed" in on.call("GET", "/v1/agent/membership", None, text(site.token))[2]
+
+    eventually(refuses_the_old_root, "the agent ignores the pin of its old join token")
+    assert roots_of(on).strip() == new

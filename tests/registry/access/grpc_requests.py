@@ -53,6 +53,7 @@ REQUESTS: Mapping[str, tuple[str, Callable[[str], Any]]] = {
         lambda colour: registration_pb2.RevokeCredentialRequest(service_id=f"{colour}-here"),
     ),
     f"{SERVERS}/Meet": ("server:read", lambda _: agent_pb2.Rival()),
+    f"{SERVERS}/Roots": ("server:read", lambda _: server_pb2.RootsRequest()),
     f"{SERVERS}/Proxies": ("server:read", lambda _: server_pb2.ProxiesRequest()),
     f"{SERVERS}/Report": (
         "server:read",

@@ -169,6 +169,8 @@ ACL = (
     get("/v1/operator/secrets", "operator:read"),
     Ask("POST", "/v1/operator/rotate-key", "acl:write & operator:write", status=400),
     Ask("POST", "/v1/operator/rotate-management-token", "acl:write & operator:write", {}, status=400),
+    Ask("POST", "/v1/operator/rotate-server-root", "acl:write & operator:write", status=400),
+    Ask("POST", "/v1/operator/retire-server-root", "acl:write & operator:write", status=400),
     put("/v1/join/again", NOBODY, {"join": {"node": "~-guest", "csr_der": "<csr>"}}),
     get("/v1/join/cluster", OPEN),
     put("/v1/join-token", "acl:write", {"Node": "~-new"}),

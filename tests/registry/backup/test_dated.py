@@ -114,8 +114,8 @@ def test_keys_with_a_former_root_are_kept_and_never_overwritten(tmp_path):
     roots = [ClusterSecrets.new("dc1", "10.0.0.1:8300", datetime.now(UTC)) for _ in range(3)]
     same_key = [replace(root, rotating=roots[0].rotating) for root in roots]
     kept = [back_up(tmp_path, 1, BackupKeys(root.keyring, root)) for root in same_key]
-    assert [BackupKeys.read(path).shared.root_pem for path in kept[1:]] == [
-        root.root_pem for root in roots[:2]
+    assert [BackupKeys.read(path).shared.roots.pem for path in kept[1:]] == [
+        root.roots.pem for root in roots[:2]
     ]
 
 

@@ -80,7 +80,7 @@ async def test_old_server_sends_sidecar_away_instead_of_rejecting_its_credential
         with pytest.raises(RegistryUnreachable):
             await subscribe(session)
         await session.next_address()
-        session._root = old.registry.registry_ca_pem.encode()
+        session.roots.pem = old.registry.registry_ca_pem
         with pytest.raises(RegistryUnreachable, match="this is an old server"):
             await subscribe(session)
         await session.close()

@@ -111,7 +111,7 @@ def test_corrupt_join_file_error_leaks_no_content(field):
 
 def server_token(world, ttl_ms=60_000):
     wish = JoinToken("", b"", "", expires_ms=stamp().time_ms + ttl_ms)
-    row, text = join_secrets.generate_token(world.state, FIRST.keyring, wish, FIRST.root_pem, os.urandom)
+    row, text = join_secrets.generate_token(world.state, FIRST.keyring, wish, FIRST.roots.pem, os.urandom)
     world.do(create_join_token(stamp(), row))
     return row, ServerJoinText(text, ("10.0.0.1:8501", "[fd00::1]:8501"))
 

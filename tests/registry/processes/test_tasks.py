@@ -1,7 +1,6 @@
 """What the failure of a background task means for a server."""
 
 import asyncio
-from types import SimpleNamespace
 
 from registry.errors import NotReady
 from tests.support.control_plane.registry import running_registry
@@ -13,14 +12,14 @@ from weft_cli.commands.cluster_init import RENEW_POLL_S, with_certificate_renewa
 async def test_renewal_of_the_certificate_goes_on_after_an_error_and_is_reported(virtual_clock):
     attempts = []
 
-    def renew_certificate(now):
-        attempts.append(now)
+    async def renew_certificate():
+        attempts.append(None)
         if len(attempts) == 1:
             raise OSError(24, "Too many open files")
 
     async with running_registry() as client:
-        own = SimpleNamespace(renew_certificate=renew_certificate)
-        with_certificate_renewal(own, lambda _: None)(client.registry)
+        client.registry.secrets.renew_certificate = renew_certificate
+        with_certificate_renewal(None, lambda _: None)(client.registry)
         await asyncio.sleep(2 * RENEW_POLL_S)
         await until(lambda: len(attempts) > 1, "the next attempt")
         assert ("task", "failing", "the server's certificate: Too many open files") in TROUBLES.current()

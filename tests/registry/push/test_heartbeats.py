@@ -152,7 +152,7 @@ async def test_announcements_wait_while_the_catalog_is_empty():
         raise NotReady("closed")
 
     with pytest.raises(NotReady):
-        await Announcements(SimpleNamespace(view=State, wait=wait), tuple).run()
+        await Announcements(SimpleNamespace(view=State, wait=wait), tuple, str).run()
 
 
 async def test_sidecar_with_fixed_addresses_gets_no_announcement(client, channel):

@@ -43,6 +43,9 @@ SENT_BY = {
         "POST /v1/operator/rotate-key",
         "POST /v1/operator/rotate-management-token",
     ),
+    "rotate-server-root": _routes(
+        "POST /v1/operator/rotate-server-root", "POST /v1/operator/retire-server-root"
+    ),
     "leave remove-machine reused-address": _routes("DELETE /v1/operator/agent/:node"),
     "outlive-token delete-token move-to-lists register-from-elsewhere replace-token": _routes(
         "PUT /v1/acl/token", "DELETE /v1/acl/token/:accessor"

@@ -266,7 +266,8 @@ def older_disk(world: World, draw: random.Random) -> None:
     host, servers = unit.host, list(map(_address, world.cluster.servers))
     if len(servers) < MIN_QUORUM:
         raise NotPossible
-    copy = host.file(f"/var/tmp/disk-beside-{'-'.join(servers)}")
+    # A disk from before a root was retired must not return.
+    copy = host.file(f"/var/tmp/disk-{world.notes.get('retired roots', 0)}-beside-{'-'.join(servers)}")
     if not copy.exists():
         world.say(f"# the hypervisor copies the disk of {host}")
         _copy(host.file(SERVER_DATA), copy)

@@ -1,0 +1,1 @@
+"""The rotation of the servers' root. `docs/design/cluster.md` gives its reasons."""
