@@ -112,7 +112,7 @@ def _server(
     command += ["--management-token-file", str(directory / "token")]
     command += [f"--consensus=etcd://{etcd}/weft" if etcd else f"--bootstrap-expect={len(ports)}"]
     command += ["--ready-file", str(directory / f"{name}.ready"), "--log-level", "warning"]
-    command += ["--dns-port", "-1"]
+    command += ["--dns-port", "-1", "--max-proxies", "100000"]  # a fleet of 10,000 has two more
     if not etcd:
         for other in ports.keys() - {name}:
             command += ["--retry-join", f"{_HOST}:{ports[other]['server']}"]
