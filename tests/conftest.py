@@ -54,7 +54,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(api_contract)
     # A sidecar in this process would unmap the worker's libraries, and freeze the leaks of its test.
     patch("sidecar.app.memory").start()
-    if "PYTEST_XDIST_WORKER" in os.environ:
+    # As root, `weft run` loads firewall rules. So even a run without workers leaves the machine's network.
+    if "PYTEST_XDIST_WORKER" in os.environ or not config.getoption("numprocesses", None):
         own_network.enter()
 
 

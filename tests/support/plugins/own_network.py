@@ -1,4 +1,4 @@
-"""A network namespace for a test worker, so that workers share no port and no abstract socket."""
+"""A network namespace for a process of tests, so that none shares a port, a socket or a firewall."""
 
 import contextlib
 import os
@@ -14,11 +14,12 @@ def enter() -> None:
     """Moves this thread, and all that it starts from now on. Does nothing without root."""
     if not (ip := shutil.which("ip")):
         return
+    machines = os.open("/proc/self/ns/net", os.O_RDONLY)
     try:
         os.unshare(os.CLONE_NEWNET)
     except PermissionError:
         return
-    os.environ[_OUTSIDE] = f"/proc/{os.getppid()}/ns/net"
+    os.environ.setdefault(_OUTSIDE, f"/proc/{os.getpid()}/fd/{machines}")
     subprocess.run([ip, "link", "set", "lo", "up"], check=True)
 
 
