@@ -37,7 +37,7 @@ def build(wheel: Path, home: Path, processor: Processor = NATIVE) -> Path:
         "VERSION": f"{version}+standalone",
         "DEBIAN_VERSION": f"{debian_version}+standalone",
         "ARCHITECTURE": processor.debian,
-        "DEPENDS": "libc6 (>= {}.{})".format(*GLIBC),
+        "DEPENDS": "libc6 (>= {}.{}), nftables".format(*GLIBC),
     }
     package = wheel.with_name(f"weft-standalone_{debian_version}_{processor.debian}.deb")
     with tempfile.TemporaryDirectory() as temporary:

@@ -461,6 +461,8 @@ class Sidecar:
         self._borrow_sockets()
         await self.serving.use_snapshot(snapshot)
         self._keep_sockets()
+        if self._supervisor:
+            await self._supervisor.on_snapshot(snapshot)
         await self._configure_exporters(snapshot)
         self._check_signing_root()
         self._drain_reports.set_draining(snapshot.draining)

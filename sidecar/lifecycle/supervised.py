@@ -7,6 +7,7 @@ from weft.host.private_socket import PrivateSocket
 from weft.identity.credential import Credential
 from weft.protocol.rows import Rows
 
+from ..config.snapshot import Snapshot
 from .sockets import Sockets
 
 
@@ -31,6 +32,9 @@ class Supervisor(Protocol):
 
     def lend(self, sockets: Sockets) -> None:
         """Adds the last sidecar's sockets, just before the listeners start. Only the first call counts."""
+
+    async def on_snapshot(self, snapshot: Snapshot) -> None:
+        """The sidecar serves this configuration, and confirms it once this returns."""
 
     def on_serving(self, admin_address: str) -> None: ...
 

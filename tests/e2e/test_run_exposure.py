@@ -1,5 +1,6 @@
-"""A port beyond loopback fails the start of `weft run`. Found in another way, it is a problem for doctor."""
+"""An open port that `weft run` cannot close fails its start. Found later, it is a problem for doctor."""
 
+import os
 import socket
 from contextlib import ExitStack
 
@@ -12,10 +13,14 @@ from tests.support.waiting import eventually
 from weft.api_client.client import ApiClient
 from weft_cli import program
 
+WITHOUT_RIGHT = ("setpriv", "--bounding-set=-net_admin") if os.geteuid() == 0 else ()
 
-def run(registry, name, port, host, *flags, stop_s=0):
+
+def run(registry, name, port, host, *flags, stop_s=0, prefix=WITHOUT_RIGHT):
     ours = (*registry, "--service", name, "--drain-timeout=0", sidecar_port_flag(), f"--port={port}")
-    return started([*WEFT, "run", *ours, *flags, "--", "env", f"STOP_S={stop_s}", *server(host, port)])
+    return started(
+        [*prefix, *WEFT, "run", *ours, *flags, "--", "env", f"STOP_S={stop_s}", *server(host, port)]
+    )
 
 
 def test_open_port_fails_a_start_and_stops_nothing_later(tmp_path, capsys):
@@ -55,10 +60,13 @@ def test_open_port_fails_a_start_and_stops_nothing_later(tmp_path, capsys):
 
 def test_weft_dev_is_exempt(capsys):
     port = free_port()
-    with running_dev() as dev, run(("--http-addr", dev.http), "open", port, "0.0.0.0") as (_, output):
+    with (
+        running_dev() as dev,
+        run(("--http-addr", dev.http), "open", port, "0.0.0.0", prefix=()) as (_, output),
+    ):
         output.expect("in service")
         assert f"listens on 0.0.0.0:{port}, where other machines can bypass its intentions" in output.text
-        assert dev.passing("open")
+        assert dev.passing("open") and "ports closed" not in output.text
         program.run(["doctor", "--http-addr", dev.http])
         (line,) = [it for it in capsys.readouterr().out.splitlines() if "bypass" in it]
         assert line.startswith(f"note     open-{port} on ")

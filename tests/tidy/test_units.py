@@ -14,6 +14,7 @@ from weft_cli.program import root
 
 UNITS = sorted((PROJECT / "systemd").glob("*.service"))
 REDIRECT = PROJECT / "systemd/weft-redirect@.service"
+PORTS = PROJECT / "systemd/weft-ports.service"
 PROXY = PROJECT / "systemd/weft-proxy@.service"
 STEPS = [PROJECT / f"systemd/weft-{name}.service" for name in ("secrets", "traffic@", "upstreams@")]
 DAEMONS = [it for it in UNITS if it not in STEPS]
@@ -28,7 +29,7 @@ def settings(unit: Path) -> dict[str, str]:
 
 
 def test_each_process_has_systemd_unit() -> None:
-    names = ["agent", "gateway@", "proxy@", "redirect@", "server", "service@", "sidecar@"]
+    names = ["agent", "gateway@", "ports", "proxy@", "redirect@", "server", "service@", "sidecar@"]
     assert [unit.name for unit in DAEMONS] == [f"weft-{name}.service" for name in names]
 
 
@@ -59,15 +60,16 @@ def test_unit_security_exposure_is_below_threshold(unit: Path) -> None:
     assert done.returncode == 0, done.stdout
 
 
-def test_redirect_unit_has_only_cap_net_admin_and_no_ip_sockets() -> None:
-    said = settings(REDIRECT)
+@pytest.mark.parametrize("unit", [REDIRECT, PORTS], ids=lambda unit: str(unit.name))
+def test_unit_with_rules_has_only_cap_net_admin_and_no_ip_sockets(unit: Path) -> None:
+    said = settings(unit)
     assert said["CapabilityBoundingSet"] == said["AmbientCapabilities"] == "CAP_NET_ADMIN"
     assert said["DynamicUser"] == said["NoNewPrivileges"] == "yes"
     assert said["RestrictAddressFamilies"] == "AF_UNIX AF_NETLINK"
 
 
 @pytest.mark.parametrize(
-    "unit", [it for it in DAEMONS if it not in (REDIRECT, PROXY)], ids=lambda unit: str(unit.name)
+    "unit", [it for it in DAEMONS if it not in (REDIRECT, PORTS, PROXY)], ids=lambda unit: str(unit.name)
 )
 def test_unit_has_required_service_settings(unit: Path) -> None:
     said = settings(unit)
@@ -77,7 +79,7 @@ def test_unit_has_required_service_settings(unit: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "unit", [it for it in DAEMONS if it not in (REDIRECT, PROXY)], ids=lambda unit: str(unit.name)
+    "unit", [it for it in DAEMONS if it not in (REDIRECT, PORTS, PROXY)], ids=lambda unit: str(unit.name)
 )
 def test_unit_allows_netlink_and_a_busy_log_and_needs_no_user_namespace(unit: Path) -> None:
     said = settings(unit)

@@ -5,7 +5,7 @@ import click
 from weft.kernel.errors import EnvironmentProblem
 
 from ..options.changes import accept_option
-from ..units import application, proxies, records, redirects, systemd
+from ..units import application, ports, proxies, records, redirects, systemd
 from ..views.output import report, takes_format
 from . import enable_callers, enable_maintenance
 
@@ -17,6 +17,8 @@ from . import enable_callers, enable_maintenance
 @takes_format
 def command(service: str, instance_id: str, accept: tuple[str, ...], form: str) -> None:
     """Remove the local service NAME from the mesh, without failing a request. Its program keeps running.
+
+    Its ports are open to other machines again, unless the program binds them to loopback.
 
     It refuses to remove the last instance of a service that was called in the last ten minutes.
 
@@ -49,5 +51,6 @@ def _disable(record: records.Record) -> str:
     if record.key in redirects.configured_ports():
         redirects.turn_off(record.key, keeps_sidecar=False)
     proxies.remove(record.key)
+    ports.remove(record.key)
     systemd.remove(*systemd.sidecar_files(record.key))
     return doubt

@@ -25,8 +25,8 @@ OUR_NAMES = ("weft", "weft_cli", "weft_instance", "registry", "sidecar", "ca")
 """Weft's top-level packages. If another distribution uses one of these names, pip silently overwrites it."""
 
 LOOPBACK = (
-    "every process on this machine can use a sidecar's loopback listeners and so call as its service; on "
-    "a shared machine, set LocalBindSocketPath and LocalBindSocketMode"
+    "every process on this machine can call an application directly, and as its service unless that has a "
+    "user of its own; on a shared machine, use --user, a unit's User=, or Unix sockets"
 )
 
 
@@ -45,7 +45,7 @@ def command(context: click.Context, api: ApiClient, form: str, credential_path: 
     """Check this machine and the mesh for problems.
 
     The local checks cover Weft's requirements, its units and processes, the disk, the agent's certificate,
-    redirects and exposed listeners. They need no token, but some need root. The mesh checks cover each
+    redirects, and open and closed ports. They need no token, but some need root. The mesh checks cover each
     server's cluster and clock, disks, logs and resolvers that hang, the backup, nodes, sidecars,
     certificates, calls that find no instance, and services that have no allowed caller.
 
@@ -120,7 +120,7 @@ def _file_option(context: click.Context, name: str, variables: Sequence[str]) ->
 def _local_findings(here: str, credential_path: Path | None) -> Iterator[Finding]:
     import importlib.metadata
 
-    from ..doctor import redirects
+    from ..doctor import ports, redirects
 
     yield from check_package_conflicts(importlib.metadata.packages_distributions())
     yield _check_memfd(here)
@@ -129,6 +129,7 @@ def _local_findings(here: str, credential_path: Path | None) -> Iterator[Finding
     if credential_path is not None:
         yield _check_credential(here, credential_path)
     yield from redirects.check_redirects(here)
+    yield from ports.check_ports(here)
     yield Finding("note", LOOPBACK)
 
 

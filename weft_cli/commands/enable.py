@@ -11,8 +11,6 @@ import click
 from click.core import ParameterSource
 
 from weft.api_client.client import ApiClient, ApiError, is_local
-from weft.api_client.dev_mesh import is_dev_mesh
-from weft.host.listening import listeners
 from weft.host.own_address import address_family
 from weft.kernel.errors import EnvironmentProblem, Unavailable, UsageError, WeftError
 
@@ -29,7 +27,7 @@ from ..units import application, proxies, records, service_token, systemd
 from ..units.settings_files import parse_env_file, with_variables
 from ..units.state import state_of
 from ..views.output import report, say, takes_format
-from . import enable_callers, enable_maintenance, enable_proxy, sidecar
+from . import enable_callers, enable_maintenance, enable_ports, enable_proxy, sidecar
 from .join import require_member
 
 if TYPE_CHECKING:
@@ -39,7 +37,6 @@ if TYPE_CHECKING:
 
 
 DYNAMIC_IDS = range(61184, 65520)  # of DynamicUser=, in systemd.exec(5)
-SIDECAR_RUNTIME = Path("/run/weft-service")  # each sidecar's user owns a folder there
 EPILOG = """
 \b
 orders listens on port 9001 and calls billing at 127.0.0.1:9002:
@@ -96,17 +93,18 @@ def command(
 
     The command writes /etc/weft/services/NAME.env, stores the token beside it, and starts weft-service@NAME.
     Run it again with all flags to change them: only a change of the default port, --id, --http-addr,
-    --mesh-discovery, --discovery-addr, --metrics-path or --metrics-port restarts the sidecar. Your own lines
-    in the file stay. If nothing differs, the command prints the line `unchanged`.
+    --mesh-discovery, --discovery-addr, --metrics-path or --metrics-port restarts the
+    sidecar. Your own lines in the file stay. If nothing differs, the command prints the line `unchanged`.
 
     A new service joins the machine's shared proxy, weft-proxy@main, unless it needs a process of its own.
 
     A run with new values for two of --port, --id and --unit adds a further instance of NAME. Its files and
     its unit are called NAME@ID.
 
-    The command refuses if a --port listens beyond loopback now, unless --public-port names it or the registry
-    is `weft dev`. The unit itself starts in any case. It also refuses tags and metadata with which no route
-    leads to the last instance of a service that was called in the last ten minutes.
+    The command closes each new --port to other machines, unless --public-port names it or the registry is
+    `weft dev`. It refuses if they are using that port, or if the port is open and cannot be closed. It also
+    refuses tags and metadata with which no route leads to the last instance of a service that was called in
+    the last ten minutes.
 
     --unit adds a drop-in to the program's unit. The command never starts or restarts that unit.
 
@@ -126,6 +124,12 @@ def command(
         proxies.validate_name(proxy)
         if siblings and _given_flags() <= {"proxy", "id", "form"}:
             return _only_move(siblings, instance_id, proxy, form)
+    if accept and _given_flags() <= {"accept", "id", "form"}:
+        for sibling in siblings:
+            if enable_ports.is_accepted_for(sibling, accept):
+                return _report(
+                    service, sibling.id, form, has_changed=enable_ports.close_stored(sibling, accept)
+                )
     record = records.find(siblings, instance_id, params["port"] or 0, unit or "")
     model = record or next(iter(siblings), None)  # a new instance starts with a sibling's registry and token
     api = _select_registry(reject_cluster_flag(connect()), model.registry if model else "")
@@ -138,7 +142,8 @@ def command(
     }
     if record:
         records.require_same_id(record, instance_id)
-    kept_id = instance_id or (_stored_variables(record.key).get("WEFT_ID", "") if record else "")
+    earlier = records.variables(record.key) if record else {}
+    kept_id = instance_id or earlier.get("WEFT_ID", "")
     instance = build_instance(api, service, params | {"upstream": upstream, "id": kept_id, "address": ""})
     key = record.key if record else records.new_key(siblings, service, instance.id)
     if instance_id or key != service:
@@ -153,7 +158,6 @@ def command(
     proxies.require_apart(proxy or proxies.NONE, others)
     _require_registry(api)
     require_member(api)
-    _require_loopback(api, key, set(instance.ports) - build_checks(params).public_ports)
     systemd.install(systemd.SIDECAR)
     is_flag = any(map(click.get_current_context().meta.get, ("token", "token_file")))
     stored = systemd.read(systemd.sidecar_files(model.key if model else key)[1]).strip()
@@ -170,10 +174,11 @@ def command(
             proxies.assign_default(key)
         has_socket = any(upstream.socket_path for upstream in instance.upstreams)
         with (
+            enable_ports.closing(as_service, key, earlier | variables, accept) as has_new_ports,
             enable_proxy.alone_if(has_socket, record),
             enable_maintenance.carried_over(record, as_service, instance),
         ):
-            has_changed = _apply(as_service, key, instance, variables)
+            has_changed = _apply(as_service, key, instance, variables) or has_new_ports
     except WeftError:
         service_token.discard(api, choice)
         if not record:
@@ -212,18 +217,6 @@ def _only_move(instances: list[records.Record], instance_id: str, proxy: str, fo
     (record,) = chosen
     proxies.require_apart(proxy, [other.key for other in instances if other != record])
     _report(record.service, record.id, form, has_changed=enable_proxy.move(record, proxy))
-
-
-def _sidecar_user(key: str) -> int | None:
-    """The user of the process that has the instance's sockets."""
-    from weft_instance.redirect.machine import owner_of
-
-    name = enable_proxy.where(key)[0]
-    return owner_of(SIDECAR_RUNTIME / key if name == proxies.NONE else proxies.RUNTIME / name)
-
-
-def _stored_variables(key: str) -> dict[str, str]:
-    return parse_env_file(systemd.read(systemd.sidecar_files(key)[0]))
 
 
 def _warn_of_private_sockets(instance: Instance, key: str) -> None:
@@ -311,24 +304,6 @@ def _require_registry(api: ApiClient) -> None:
         ) from None
 
 
-def _require_loopback(api: ApiClient, key: str, ports: set[int]) -> None:
-    """Raises EnvironmentProblem if the application listens beyond loopback on one of `ports`."""
-    from weft_instance.supervisor import exposure
-    from weft_instance.supervisor.application_check import exposed_addresses
-    from weft_instance.supervisor.plaintext_ports import ALL_ADDRESSES
-
-    # The running sidecar may have the same port at the machine's address, as in permissive mode.
-    sidecar_uid = _sidecar_user(key)
-    of_sidecar = frozenset(
-        listener.inode
-        for port in ports
-        for listener in listeners(port)
-        if listener.uid == sidecar_uid and listener.host not in ALL_ADDRESSES
-    )
-    if (exposed := exposed_addresses(ports, of_sidecar)) and not is_dev_mesh(api):
-        raise EnvironmentProblem(f"nothing has changed, because {exposure.refusal(exposed)}")
-
-
 def _require_service_write(api: ApiClient, service: str) -> None:
     """Raises EnvironmentProblem unless the token may register `service`. Passes if the registry is
     unreachable. A bad token then fails later, in the systemd unit."""
@@ -376,7 +351,7 @@ def _require_free_ports(upstreams: tuple[Upstream, ...], key: str, old: str) -> 
             # The file may be behind the sidecar, as after an interrupted command.
             if (
                 (uid := listener_uid(port))
-                and uid == _sidecar_user(key)
+                and uid == enable_proxy.sidecar_user(key)
                 and port not in _ports_of_others(key)
             ):
                 continue
@@ -387,7 +362,7 @@ def _require_free_ports(upstreams: tuple[Upstream, ...], key: str, old: str) -> 
 
 def _ports_of_others(key: str) -> set[int]:
     texts = (
-        _stored_variables(other.key).get("WEFT_UPSTREAM", "")
+        records.variables(other.key).get("WEFT_UPSTREAM", "")
         for other in records.enabled()
         if other.key != key
     )

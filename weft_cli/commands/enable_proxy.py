@@ -2,8 +2,10 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 
 from weft.kernel.errors import EnvironmentProblem, WeftError
+from weft_instance.redirect.machine import owner_of
 from weft_instance.runner.steps import Step
 from weft_instance.supervisor.updates import Reply, Request, ask
 
@@ -11,6 +13,14 @@ from ..units import proxies, systemd
 from ..units.records import Record
 from ..units.state import state_of
 from ..views.output import say
+
+SIDECAR_RUNTIME = Path("/run/weft-service")  # each sidecar's user owns a folder there
+
+
+def sidecar_user(key: str) -> int | None:
+    """The user of the process that has the instance's sockets."""
+    name = where(key)[0]
+    return owner_of(SIDECAR_RUNTIME / key if name == proxies.NONE else proxies.RUNTIME / name)
 
 
 def move(record: Record, name: str) -> bool:

@@ -13,7 +13,7 @@ from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft_instance.redirect import nft
 
 from ..client.api_options import lazy_api_options, reject_cluster_flag
-from ..units import application, proxies, records, redirects, systemd
+from ..units import application, ports, proxies, records, redirects, systemd
 from ..units.state import weft_units
 from ..views.output import report, say, takes_format
 from . import enable_maintenance, redirect_names
@@ -49,6 +49,7 @@ def command(connect: Callable[[], ApiClient], form: str) -> None:
     for record in instances:
         if has_server() or (record.registry and not is_local(record.registry)):  # others go with the node
             enable_maintenance.end(record)
+        ports.remove(record.key)
     _remove_redirects()
     departure.leave_via_agent()
     systemd.stop(AGENT)

@@ -101,8 +101,10 @@ def command(api: ApiClient, service: str | None, application: tuple[str, ...], *
 
     The command registers the instance with the local registry, or with the one at --http-addr. It then starts
     the sidecar, waits for the upstreams, and starts the application. The instance receives calls while the
-    application listens and passes its checks. The start fails if a --port listens beyond loopback, unless
-    --public-port names it or the registry is `weft dev`.
+    application listens and passes its checks.
+
+    As root, the command first closes each --port to other machines. Where it cannot, the start fails if the
+    application listens beyond loopback. Neither applies to a --public-port, or with `weft dev`.
 
     Root needs no token for a service on this machine's list, nor does a user of `weft machine token --user`.
 

@@ -122,6 +122,15 @@ def serve_proxy(state_dir: Path, runtime_dir: Path) -> None:
     unit_proxy.serve(state_dir, runtime_dir)
 
 
+@command.command("hold-ports")
+@click.argument("folder", type=click.Path(path_type=Path))
+def hold_ports(folder: Path) -> None:
+    """Keep the ports that the files in FOLDER list closed to other machines."""
+    from weft_instance.ports.holder import become_holder
+
+    become_holder(folder)
+
+
 def _repeat(state_dir: Path, step: Step, absent_s: float, unfinished_s: float) -> str:
     """Sends `step` to the supervisor until it is done. Returns "" then, or else why it is not done.
 

@@ -87,8 +87,8 @@ public_port_option = click.option(
     "--public-port",
     multiple=True,
     metavar="PORT",
-    help="Let the application listen beyond loopback on this port, where no intention guards it. Write it as "
-    "in --port, or give its name. May be repeated.",
+    help="Leave this port open, so that the application serves other machines there without any intention. "
+    "Write it as in --port, or give its name. May be repeated.",
 )
 
 

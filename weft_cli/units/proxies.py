@@ -8,6 +8,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from weft.kernel.errors import EnvironmentProblem, UsageError
+from weft_instance.ports.holder import PROXY_DROP_IN
 
 from . import systemd
 
@@ -106,4 +107,4 @@ def _instance(template: str, name: str) -> str:
 
 
 def _drop_in(key: str) -> Path:
-    return systemd.UNITS / f"{systemd.sidecar_unit(key)}.d" / "weft-proxy.conf"
+    return systemd.UNITS / f"{systemd.sidecar_unit(key)}.d" / PROXY_DROP_IN

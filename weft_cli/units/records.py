@@ -50,13 +50,17 @@ def _keys() -> list[str]:
     return sorted(path.stem for path in systemd.SETTINGS.glob("services/*.env"))
 
 
+def variables(key: str) -> dict[str, str]:
+    return parse_env_file(systemd.read(systemd.sidecar_files(key)[0]))
+
+
 def _read(key: str) -> Record:
-    variables = parse_env_file(systemd.read(systemd.sidecar_files(key)[0]))
-    registry = variables.get("WEFT_HTTP_ADDR", "")
-    digits = re.match(r"\s*(?:\S+=)?([0-9]+)", variables.get("WEFT_PORT", ""))
+    stored = variables(key)
+    registry = stored.get("WEFT_HTTP_ADDR", "")
+    digits = re.match(r"\s*(?:\S+=)?([0-9]+)", stored.get("WEFT_PORT", ""))
     port = int(digits[1]) if digits else 0
     is_remote = bool(registry) and not is_local(registry)
-    instance_id = variables.get("WEFT_ID") or default_id(key.partition("@")[0], port, is_remote=is_remote)
+    instance_id = stored.get("WEFT_ID") or default_id(key.partition("@")[0], port, is_remote=is_remote)
     return Record(key, instance_id, port, application.attached_unit(key), registry)
 
 

@@ -35,7 +35,7 @@ class Checks:
     grpc_service: str | None = None
     grpc_port: int = 0
     other_ports: tuple[int, ...] = ()  # must listen too
-    public_ports: frozenset[int] = frozenset()  # may listen beyond loopback
+    public_ports: frozenset[int] = frozenset()  # other machines may call them
 
 
 def listeners_at(host: str, port: int) -> frozenset[int]:

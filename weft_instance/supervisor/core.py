@@ -149,6 +149,9 @@ class Core:
         self.is_outage = is_outage
         self.own_maintenance = list(own_maintenance)
 
+    def on_succeeding(self, *, has_passed: bool) -> None:
+        self.has_passed = has_passed
+
     def on_restarted(self, *, has_passed: bool) -> None:
         """The last supervisor has died beside a running application, so no failure may end this one."""
         self.phase = Phase.CHECKING

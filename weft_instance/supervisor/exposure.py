@@ -1,28 +1,26 @@
-"""Sans-IO. The words for an application that listens beyond loopback, where no intention guards it."""
+"""Sans-IO. The words for an application whose port other machines reach, where no intention guards it."""
 
 from collections.abc import Mapping, Sequence
 
 from weft.kernel.addresses import port_of
 
-_FIREWALL_RULE = (
-    "nft 'add table inet mesh_only; add chain inet mesh_only input {{ type filter hook input priority 0; }}; "
-    "add rule inet mesh_only input iif != lo tcp dport {{ {ports} }} reject'"
-)
-
 
 def describe(addresses: Sequence[str], spellings: Mapping[int, str] | None = None) -> str:
     """`spellings` has the ports that --port does not give as a number, such as `env:PORT`."""
-    flags = " ".join(f"--public-port {(spellings or {}).get(port, port)}" for port in _ports(addresses))
+    ports = sorted(set(map(port_of, addresses)))
+    flags = " ".join(f"--public-port {(spellings or {}).get(port, port)}" for port in ports)
     return (
         f"listens on {', '.join(addresses)}, where other machines can bypass its intentions; "
-        f"bind it to 127.0.0.1, or pass {flags} and guard the port with a firewall"
+        f"bind it to 127.0.0.1, or pass {flags} to serve anyone there"
     )
 
 
-def refusal(addresses: Sequence[str], spellings: Mapping[int, str] | None = None) -> str:
-    rule = _FIREWALL_RULE.format(ports=", ".join(map(str, _ports(addresses))))
-    return f"the application {describe(addresses, spellings)}: {rule}"
+def refusal(addresses: Sequence[str], obstacle: str, spellings: Mapping[int, str] | None = None) -> str:
+    return f"the application {describe(addresses, spellings)}. Weft cannot close the port, because {obstacle}"
 
 
-def _ports(addresses: Sequence[str]) -> list[int]:
-    return sorted(set(map(port_of, addresses)))
+def holding_back(obstacle: str) -> str:
+    return (
+        f"its port is open to other machines, and Weft cannot close it, because {obstacle}; "
+        "bind it to 127.0.0.1, or pass --public-port"
+    )

@@ -18,6 +18,8 @@ from ..runner.held_sockets import HeldSockets
 from .plan import PROXY_FILE
 from .stored_sockets import Changes, store_in_systemd, stored_by_systemd
 
+UNIT_STATES = "weft-service"  # the folder with the state directory of each such unit
+
 
 class Home:
     """A process that has only this instance. `weft_instance/shared/` overrides it for a shared proxy."""
@@ -28,6 +30,10 @@ class Home:
         self.obstacle = obstacle  # why the instance is not in the shared proxy that its unit names
         self.user_id = os.geteuid()
         self.has_store = systemd.has_store()  # it runs under Weft's unit
+
+    def unit_key(self, state_dir: Path | None) -> str:
+        """The instance's key under `weft-service@`, or "" elsewhere."""
+        return state_dir.name if state_dir and (self.proxy or state_dir.parent.name == UNIT_STATES) else ""
 
     def on_signals(self, handle: Callable[[int], None], evict: Callable[[float], None]) -> None:
         """`evict` ends the supervisor within so many seconds, and leaves the instance to the next one."""

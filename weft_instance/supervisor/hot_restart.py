@@ -101,6 +101,7 @@ async def inherit(place: PrivateSocket, registration: Registration, core: Core) 
     if (instance.id, instance.port, registration.api.registry) != (old.instance_id, old.port, old.registry):
         raise EnvironmentProblem("a hot restart keeps the id, the port and the registry; restart instead")
     adopt(old, registration, core)
+    core.on_succeeding(has_passed=old.has_passed)
     return old
 
 

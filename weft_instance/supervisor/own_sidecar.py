@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import math
 import time
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from pathlib import Path
 from typing import Any
 
@@ -57,6 +57,7 @@ class OwnSidecar:
         self.starts = 0
         self.admin_address = ""
         self.get_rows: Callable[[], Rows] | None = None  # set by mesh discovery
+        self.follow_snapshot: Callable[[Snapshot], Awaitable[None]] | None = None  # set for closed ports
 
     # --- for the sidecar ---
 
@@ -81,6 +82,10 @@ class OwnSidecar:
 
     def lend(self, sockets: Sockets) -> None:
         self._sockets.lend(sockets)
+
+    async def on_snapshot(self, snapshot: Snapshot) -> None:
+        if self.follow_snapshot:
+            await self.follow_snapshot(snapshot)
 
     def on_serving(self, admin_address: str) -> None:
         self.admin_address = admin_address

@@ -6,7 +6,8 @@ the supervisor drains the instance, stops the sidecar and deregisters. It restar
 one has served, a failure only takes the instance out of service, and the failed step is repeated.
 
 This module is the driver of `core`, which has the state and decides. It orders the steps, and `own_sidecar`,
-`health`, `drain`, `upstream_sockets`, `live_settings`, `token_follower` and `hot_restart` do them.
+`health`, `drain`, `closed_ports`, `upstream_sockets`, `live_settings`, `token_follower` and `hot_restart`
+do them.
 """
 
 import asyncio
@@ -34,6 +35,7 @@ from weft.kernel.troubles import TROUBLES
 from ..runner.steps import Step
 from . import exposure, hot_restart, status, updates
 from .claim import Claim
+from .closed_ports import ClosedPorts
 from .core import CUT_OFF, IN_SERVICE, WATCH_S, Core, HealthResult
 from .credential import CredentialFile
 from .drain import Drain
@@ -98,7 +100,10 @@ class InstanceSupervisor:
         self._drain = Drain(registration, sidecar, core, self._tasks, settings.sidecar.drain_timeout_s)
         self._settings = LiveSettings(registration, sidecar, settings.checks, reread)
         self._changing = asyncio.Lock()  # held for an update, a drain or a hot restart
-        self._health = Health(registration, sidecar, self._settings, core, self._changing)
+        self._health = health = Health(registration, sidecar, self._settings, core, self._changing)
+        unit_key = "" if runner else home.unit_key(self._state_dir)
+        self._ports = ClosedPorts(registration, sidecar, unit_key, lambda: health.foreign_listeners)
+        sidecar.follow_snapshot = self._ports.follow
         self._follower = TokenFollower(registration, sidecar, core, self._changing)
         self._status = Status()  # as it was last shown
         self._discovery: MeshDiscovery | None = None
@@ -212,12 +217,15 @@ class InstanceSupervisor:
             if not await self._claim.acquire(self._sockets.addresses):
                 self._state_dir = None
             self._lock_state_dir()
+            self._tasks.spawn(self._ports.begin(is_new=True), "closed ports")  # the registry may take long
         self._serve_status()
         self._credential = credential = self._credential_file()
         # Weft's unit starts after the agent, so an agent that does not answer is down.
         await credential.obtain(self._wait_for, awaits_agent=not self._has_store)
         if credential.is_old:
             self._wait_for("no server answers; serving if the saved certificate is valid")
+        elif self._runner is None:
+            await self._ports.begin(is_new=True)
         self._tasks.spawn_vital(partial(self._supervise_sidecar, credential), "sidecar")
         self._tasks.spawn_loop(partial(self._watch_connection, credential), "servers")
         await self._sidecar.wait_until_serving()
@@ -232,6 +240,7 @@ class InstanceSupervisor:
             raise EnvironmentProblem("a hot restart needs --state-dir")
         place = self._home.control_socket(state_dir)
         old = await hot_restart.inherit(place, self._registration, self._core)
+        await self._ports.begin(is_successor=True)
         await self._open_discovery(old.discovery)
         credential = self._adopt_secrets(old)
         self._tasks.spawn_vital(partial(self._supervise_sidecar, credential), "sidecar")
@@ -255,6 +264,7 @@ class InstanceSupervisor:
         self._tasks.spawn_vital(partial(self._supervise_sidecar, credential, is_restart=True), "sidecar")
         self._tasks.spawn_loop(partial(self._watch_connection, credential), "servers")
         await self._serve(credential)
+        await self._ports.begin()
         self._begin_checks()
 
     async def _serve(self, credential: CredentialFile) -> None:
@@ -381,10 +391,15 @@ class InstanceSupervisor:
         spellings = self._options.port_spellings
         while True:
             result = await self._health.check(self._discovery.hold_back if self._discovery else None)
-            if await self._must_refuse(result):
-                self._give_up()
-                self._fail(EnvironmentProblem(exposure.refusal(result.exposed, spellings)))
-                return
+            await self._ports.refresh()
+            result = result._replace(exposed=self._ports.unguarded(result.exposed))
+            if obstacle := await self._why_not_closed(result):
+                if self._runner:
+                    self._give_up()
+                    self._fail(EnvironmentProblem(exposure.refusal(result.exposed, obstacle, spellings)))
+                    return
+                note = exposure.holding_back(obstacle)
+                result = result._replace(is_healthy=False, note=note, is_misconfigured=True)
             is_due_to_load = not result.is_healthy and self._health.is_due_to_load(result.failure)
             had_passed = core.has_passed
             warnings = core.on_check(result, time.monotonic(), is_due_to_load=is_due_to_load)
@@ -401,11 +416,17 @@ class InstanceSupervisor:
                 self._publish()
             await next_tick(core.check_interval_s)
 
-    async def _must_refuse(self, result: HealthResult) -> bool:
-        """Whether an open port fails the start. Only a runner can close it."""
-        if self._runner is None or not self._core.is_open_at_start(result):
-            return False
-        return not await asyncio.to_thread(is_dev_mesh, self._registration.api)
+    async def _why_not_closed(self, result: HealthResult) -> str:
+        """Returns why Weft cannot close a port that keeps the instance from its first pass, or "".
+
+        Without a runner, a port that was open before Weft had to close it holds nothing back.
+        """
+        if not self._core.is_open_at_start(result):
+            return ""
+        obstacle = self._ports.obstacle_to(result.exposed)
+        if self._runner and not obstacle and not await asyncio.to_thread(is_dev_mesh, self._registration.api):
+            return "another program serves there"
+        return obstacle
 
     async def _warn_callers_loop(self) -> None:
         """Makes the sidecar turn callers away while the registry cannot announce a drain or a failed check.
@@ -467,6 +488,7 @@ class InstanceSupervisor:
             case Step.ADMIT if not self._is_checking:
                 await self._is_started.wait()
                 self._health.note_foreign_listeners(self._options.passed_sockets)
+                await self._ports.begin()
                 self._begin_checks()
             case _:
                 await self._is_started.wait()
@@ -601,6 +623,7 @@ class InstanceSupervisor:
         """Hands the instance to the new supervisor of a hot restart, and waits until the old sidecar ends or
         a signal arrives."""
         await self._tasks.close()
+        await self._ports.end(is_last=False)
         self._sockets.unpin_all()
         await self._sockets.close(removes_files=False)
         await self._home.hand_to(self._replacement.successor_pid, self._replacement.successor_proxy)
@@ -640,6 +663,7 @@ class InstanceSupervisor:
             await self._sockets.close(removes_files=is_owner)
         await self._drain.stop_sidecar()
         await self._sockets.close(removes_files=is_owner, leaves_stored=True)
+        await self._ports.end(is_last=self._credential is not None and is_owner)
         if self._credential is not None and is_owner:
             await self._credential.deregister(is_outage=self._core.is_outage)
         if self._runner and is_owner:

@@ -68,7 +68,7 @@ class Inheritance(msgspec.Struct, kw_only=True):
     discovery: str = ""  # the state of mesh discovery, as JSON
     file_token: str = ""  # the last token of the token file that was put to use
     must_hand_over: bool = False  # the credential may belong to an earlier token
-    has_passed: bool = False
+    has_passed: bool = True  # 0.6.0 does not say, and an upgrade holds nothing back
     foreign_listeners: list[int] = []
 
 

@@ -108,24 +108,6 @@ def test_metrics_flags_are_stored_until_a_run_omits_them(machine, flags, port):
     assert "METRICS" not in settings.read_text()
 
 
-@pytest.mark.parametrize(
-    ("host", "flags", "is_dev", "code"),
-    [
-        ("0.0.0.0", [], False, 1),
-        ("0.0.0.0", ["--public-port=http"], False, 1),
-        ("0.0.0.0", ["--public-port=admin"], False, 0),
-        ("0.0.0.0", [], True, 0),
-        ("127.0.0.1", [], False, 0),
-    ],
-)
-def test_enable_refuses_an_open_port(machine, monkeypatch, capsys, host, flags, is_dev, code):
-    monkeypatch.setattr("weft_cli.commands.enable.is_dev_mesh", lambda _: is_dev)
-    with socket.create_server((host, port := free_port())):
-        assert run(["enable", "web", f"--port=http={free_port()}", f"--port=admin={port}", *flags]) == code
-    assert (machine / "weft/services/web.env").exists() == (not code)
-    assert (f"127.0.0.1, or pass --public-port {port} " in capsys.readouterr().err) == bool(code)
-
-
 def test_enable_passes_tags_metadata_and_checks_to_systemd_unit(machine, monkeypatch):
     flags = ("--tag=a", "--tag=b", "--meta=team=it's us", "--meta=v=1", "--check-http=/up?a", "--check-grpc")
     assert run(["enable", "web", "--port=9001", *flags, "--mesh-discovery", "--discovery-addr=8510"]) == 0

@@ -1,0 +1,127 @@
+"""`weft run` and `weft sidecar` close their application's ports to other machines, and its upstreams to
+other users."""
+
+import json
+import sys
+
+import pytest
+
+from tests.e2e.closed_ports import frameworks
+from tests.e2e.closed_ports.small_site import (
+    never_connects,
+    site_in,
+    status,
+    stay_connected,
+    tables,
+    wait,
+)
+from tests.e2e.host_api import api
+
+pytestmark = pytest.mark.peer("nft", "curl")
+SERVER = f"{sys.executable} -m http.server --directory /srv"
+WITHOUT_RIGHT = "setpriv --bounding-set=-net_admin"
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    with site_in(tmp_path_factory.mktemp("hosts")) as made:
+        yield made
+
+
+def set_mode(site, service, mode):
+    entry = {"Kind": "service-defaults", "Name": service, "MutualTLSMode": mode}
+    site.vm.write("/root/entry.json", json.dumps(entry))
+    site.vm.run("weft config write entry.json")
+
+
+def test_port_is_closed_from_the_first_packet_until_the_application_has_ended(site):
+    vm = site.vm
+    with never_connects(site.stranger, vm.address, 9001):
+        run = site.start("shop", f"run --service shop --port 9001 --drain-timeout 0 -- {SERVER} 9001")
+        wait(lambda: site.passes("shop"), "it passes")
+        assert status(vm, f"{vm.address}:9001") == 200
+        vm.run("nft flush ruleset")
+        wait(lambda: len(tables(vm)) == 2, "the lasting table returns")
+        (first,) = (name for name in tables(vm) if "held" in name)
+        vm.run(f"kill -KILL {first.rpartition('/')[2]}")  # the name ends in the proxy's pid
+        wait(lambda: first not in (now := tables(vm)) and len(now) == 2, "the next proxy holds the rule")
+        said = site.doctor()
+        assert "the closed port 9001 has refused" in said and "bypass" not in said
+        site.stop("shop", run)
+    assert '"ports":[9001]' in vm.said()
+    assert tables(vm) == []
+
+
+def test_rule_follows_permissive_mode_and_spares_a_public_port(site):
+    ports = "--port http=9011 --port admin=9012 --public-port admin"
+    both = f"sh -c '{SERVER} 9011 & exec {SERVER} 9012'"
+    run = site.start("blog", f"run --service blog {ports} --drain-timeout 0 -- {both}")
+    wait(lambda: site.passes("blog"), "it passes")
+    assert (site.outside(9011), site.outside(9012)) == (0, 200)
+    set_mode(site, "blog", "permissive")
+    wait(lambda: site.outside(9011) == 200, "permissive mode opens it")
+    set_mode(site, "blog", "strict")
+    assert (site.outside(9011), site.outside(9012)) == (0, 200)
+    site.stop("blog", run)
+
+
+@pytest.mark.long
+def test_without_the_right_a_start_fails_and_a_new_instance_does_not_pass(site):
+    said = site.vm.run(f"{WITHOUT_RIGHT} weft run --service old --port 9021 -- {SERVER} 9021", check=False)
+    assert "Weft cannot close the port, because that needs root" in said.splitlines()[-1]
+
+    application = site.vm.start(f"echo $$ > open.pid && exec {SERVER} 9022")
+    sidecar = site.start("cache", "sidecar --service cache --port 9022 --drain-timeout 0", WITHOUT_RIGHT)
+    wait(lambda: "cannot close it" in str(api(site.vm, "GET", "health/checks/cache")), "it is held back")
+    assert not site.passes("cache")
+    site.stop("open", application)
+    site.vm.start(f"{SERVER} --bind 127.0.0.1 9022")
+    wait(lambda: site.passes("cache"), "it passes on loopback")
+    site.stop("cache", sidecar)
+
+
+@pytest.mark.long
+def test_sidecar_closes_an_open_port_unless_other_machines_use_it(site):
+    applications = {
+        port: site.vm.start(f"echo $$ > {port}.pid && exec {SERVER} {port}") for port in (9031, 9032)
+    }
+    wait(lambda: site.outside(9032) == 200 and status(site.vm, "127.0.0.1:9031") == 200, "both listen")
+    stay_connected(site.stranger, site.vm.address, 9032)
+    waiting = site.start("waiting", "sidecar --service idle --port 9031 --http-addr 127.0.0.1:1")
+    wait(lambda: "weft_closed" in str(tables(site.vm)), "it closes the port before it has a registry")
+    site.stop("waiting", waiting)
+    assert tables(site.vm) == []
+    sidecars = {
+        name: site.start(name, f"sidecar --service {name} --port {port} --drain-timeout 0")
+        for name, port in (("idle", 9031), ("used", 9032))
+    }
+    wait(lambda: site.passes("idle") and site.passes("used"), "both pass")
+    assert (site.outside(9031), site.outside(9032)) == (0, 200)
+    wait(lambda: "used-9032 on vm listens on 0.0.0.0:9032" in site.doctor(), "doctor names the open one")
+    for name, sidecar in sidecars.items():
+        site.stop(name, sidecar)
+    assert site.outside(9031) == 0
+    site.stop("9031", applications[9031])
+    (left,) = tables(site.vm)
+    assert f"nft delete table inet {left}" in site.doctor()
+    site.vm.run(f"nft delete table inet {left}")
+
+
+@pytest.mark.long
+@pytest.mark.peer("go", "npm", "mvn")
+def test_unedited_frameworks_join_the_mesh(site):
+    vm = site.vm
+    commands = frameworks.commands(frameworks.built())
+    runs = {}
+    with never_connects(site.stranger, vm.address, *frameworks.PORTS.values()):
+        for name, port in frameworks.PORTS.items():
+            site.put(Kind="service-intentions", Name=name, Sources=[{"Name": name, "Action": "allow"}])
+            flags = f"--port {port} --upstream {name}={port + 10000} --drain-timeout 0"
+            runs[name] = site.start(name, f"run --service {name} {flags} -- {commands[name]}")
+        for name, port in frameworks.PORTS.items():
+            wait(lambda port=port: status(vm, f"127.0.0.1:{port + 10000}") == 200, f"{name} serves the mesh")
+            assert status(vm, f"{vm.address}:{port}") == 200
+            vm.run(f"nft flush ruleset && weft catalog instances {name}")
+        for name, run in runs.items():
+            site.stop(name, run)
+    assert tables(vm) == []

@@ -1,0 +1,96 @@
+"""Which ports of an enabled instance are closed to other machines. `key` is that of its record.
+
+A file lists them for `weft-ports.service`. An instance that 0.6.0 has enabled has none, and its ports stay as
+they are.
+"""
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from weft.kernel.errors import EnvironmentProblem
+from weft.protocol.overrides import override_id
+from weft_instance.ports import holder
+from weft_instance.ports.firewall import Firewall
+
+from . import records, systemd
+
+
+def folder() -> Path:
+    return systemd.SETTINGS / "ports"
+
+
+def closed(key: str) -> frozenset[int]:
+    return holder.read_ports(folder() / key)
+
+
+def all_closed() -> frozenset[int]:
+    return frozenset().union(*map(holder.read_ports, folder().glob("[!.]*")))
+
+
+def private(key: str) -> frozenset[int]:
+    """The stored `--port`s that are not public."""
+    return private_in(records.variables(key))
+
+
+def private_in(variables: Mapping[str, str]) -> frozenset[int]:
+    public = {*variables.get("WEFT_PUBLIC_PORT", "").split(), variables.get("WEFT_SIDECAR_PORT")}
+    ports = set()
+    for text in variables.get("WEFT_PORT", "").split():
+        name, _, number = text.rpartition("=")
+        if number.isdecimal() and public.isdisjoint((text, name, number)):
+            ports.add(int(number))
+    return frozenset(ports)
+
+
+def closing_id(key: str, ports: Collection[int]) -> str:
+    """The id of `--accept` that closes these ports, whoever uses them."""
+    return override_id(("close", key, port) for port in ports)
+
+
+def close_only(key: str, ports: frozenset[int], permissive: Collection[int] | None = None) -> str:
+    """Closes these ports of the instance, now and at each boot, and opens its others.
+
+    `permissive` ones stay open until its sidecar says otherwise. Returns why nothing is closed now, or "".
+    """
+    if not ports:
+        remove(key)
+        return ""
+    problem = _start_holder()  # first, because it would close a permissive port at its start
+    systemd.write(folder() / key, " ".join(map(str, sorted(ports))) + "\n", 0o644)
+    closure = holder.ask(key, permissive)
+    unread = "" if closure.ports == ports else f"{holder.UNIT} cannot read {folder()}"
+    return problem or closure.problem or unread
+
+
+def remove(key: str) -> None:
+    if not (folder() / key).exists():
+        return
+    (folder() / key).unlink()
+    if remaining := all_closed():
+        if holder.ask(key).problem:
+            _open_all_but(remaining)
+        return
+    systemd.stop(holder.UNIT)
+    systemd.remove(systemd.UNITS / holder.UNIT)
+    with suppress(OSError):
+        folder().rmdir()
+    _open_all_but(frozenset())
+
+
+def _start_holder() -> str:
+    systemd.install(holder.UNIT)
+    try:
+        systemd.start(holder.UNIT)
+    except EnvironmentProblem as error:
+        systemd.stop(holder.UNIT)  # or else it would fail for ever
+        return str(error)
+    return ""
+
+
+def _open_all_but(remaining: frozenset[int]) -> None:
+    """Does the holder's work while it is stopped."""
+    with suppress(EnvironmentProblem):
+        firewall = Firewall(holder.FIREWALL)
+        firewall.close_only(firewall.closed() & remaining)
+        firewall.release()
