@@ -163,7 +163,9 @@ class Sidecar:
         self._sockets = Sockets(config.workers, inherited)
         self._successor = Successor()
         self._handover: Handover | None = None
-        self.serving = Serving(make_switch, self._telemetry, self._sinks, clock, self._sockets)
+        self.serving = Serving(
+            make_switch, self._telemetry, self._sinks, clock, self._sockets, config.upstream_users
+        )
         self.pages = Pages(key, self.serving, self._telemetry, self._sockets)
         self._admin = Admin(
             {"/ready": self.pages.ready, "/metrics": self.pages.metrics, "/config": self.pages.config},

@@ -95,7 +95,9 @@ class Worker:
     `workers` is the total number of workers. `channel` leads to the supervisor.
     """
 
-    def __init__(self, channel: Channel, workers: int, clock: Clock) -> None:
+    def __init__(
+        self, channel: Channel, workers: int, clock: Clock, upstream_users: frozenset[int] = frozenset()
+    ) -> None:
         self._channel = channel
         self._workers = workers
         self._clock = clock
@@ -104,7 +106,7 @@ class Worker:
         self._sinks = Sinks(self._telemetry, clock)
         self._binder = RemoteBinder(channel, self._tasks)
         make = partial(make_engine, workers=workers)
-        self._serving = Serving(make, self._telemetry, self._sinks, clock, self._binder)
+        self._serving = Serving(make, self._telemetry, self._sinks, clock, self._binder, upstream_users)
         self._exporters = Exporters(self._sinks, self._telemetry, self._tasks)
         self._deltas = DeltaSource(self._telemetry)
         self._configs: asyncio.Queue[Message] = asyncio.Queue()
@@ -231,19 +233,19 @@ class Worker:
             self._drained.set()
 
 
-async def _serve(descriptor: int, workers: int) -> None:
-    await Worker(Channel(socket.socket(fileno=descriptor)), workers, SystemClock()).run()
+async def _serve(descriptor: int, workers: int, upstream_users: frozenset[int]) -> None:
+    await Worker(Channel(socket.socket(fileno=descriptor)), workers, SystemClock(), upstream_users).run()
 
 
 def main() -> None:
-    """Runs a worker. `WorkerPool` passes the arguments DESCRIPTOR NUMBER WORKERS LOG_LEVEL LOG_FORMAT."""
+    """Runs a worker. `WorkerPool` passes DESCRIPTOR NUMBER WORKERS LOG_LEVEL LOG_FORMAT [UID...]."""
     from weft.kernel.event_loop import EventLoop
 
-    descriptor, number, workers, level, style = sys.argv[1:]
+    descriptor, number, workers, level, style, *users = sys.argv[1:]
     # The supervisor handles signals that go to the whole process group or systemd unit.
     for ignored in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(ignored, signal.SIG_IGN)
     logs.configure(level, style=style)
     structlog.contextvars.bind_contextvars(worker=int(number))
     with asyncio.Runner(loop_factory=EventLoop) as runner:
-        runner.run(_serve(int(descriptor), int(workers)))
+        runner.run(_serve(int(descriptor), int(workers), frozenset(map(int, users))))

@@ -39,6 +39,7 @@ class SidecarConfig:
     log_level: str = "info"  # passed to the workers; this process has already set its own
     log_format: str = "auto"
     app_metrics: MetricsEndpoint | None = None
+    upstream_users: frozenset[int] = frozenset()  # the uids that may use the upstreams' ports; none: all
 
     def __post_init__(self) -> None:
         if not 0 <= self.drain_timeout_s <= DRAIN_TIMEOUT_S_MAX:

@@ -182,6 +182,7 @@ class Snapshot:
     source: Mapping[str, mesh_pb2.Resource] = field(default_factory=dict, compare=False, repr=False)
     draining: bool = False  # if set, the sidecar reports its open requests to the registry
     rows: Rows = NO_ROWS  # from the supervisor's mesh discovery
+    upstream_users: frozenset[int] = frozenset()  # from the sidecar's options
     addresses: CatalogAddresses = NO_ADDRESSES  # the real ones that the redirect catches
 
     @property

@@ -76,8 +76,15 @@ class Serving:
     """Starts the data path with the first snapshot, and passes later snapshots and certificates to it."""
 
     def __init__(
-        self, make_switch: MakeSwitch, telemetry: Telemetry, sinks: Sinks, clock: Clock, binder: Binder
+        self,
+        make_switch: MakeSwitch,
+        telemetry: Telemetry,
+        sinks: Sinks,
+        clock: Clock,
+        binder: Binder,
+        upstream_users: frozenset[int] = frozenset(),
     ) -> None:
+        self._upstream_users = upstream_users
         self._make_switch = make_switch
         self._binder = binder
         self._telemetry = telemetry
@@ -140,6 +147,8 @@ class Serving:
             raise InvalidResource("proxy", "has a Unix socket, which a shared proxy does not open")
         if self._rows is not NO_ROWS:
             snapshot = replace(snapshot, rows=self._rows)
+        if self._upstream_users:
+            snapshot = replace(snapshot, upstream_users=self._upstream_users)
         if self.switch is None:
             await self._start(svid, snapshot)
         else:

@@ -64,6 +64,7 @@ from .target_pool import TargetPool
 from .timers import Timers
 from .tls_layer import HANDSHAKE_S
 from .upstream import Upstream as UpstreamConnection
+from .upstream_users import only_for
 from .waiting import Waiting
 
 TICK_S = 1.0
@@ -395,15 +396,16 @@ class Engine:
     def _listener_specs(self, snapshot: Snapshot) -> dict[str, ListenerSpec]:
         tls = self._tls.server_for(self._app_ports.by_name)
         wanted = {INBOUND: self._mesh_listener(snapshot, tls, self._app_ports.choose_manager)}
+        of_upstreams = self._rows.specs(snapshot)
         for name, upstream in snapshot.upstreams.items():
             if upstream.has_listener:
-                wanted[name] = ListenerSpec(upstream.listen, self.outbound[name].accept)
+                of_upstreams[name] = ListenerSpec(upstream.listen, self.outbound[name].accept)
+        wanted |= only_for(snapshot.upstream_users, of_upstreams, self.telemetry)
         if snapshot.transparent is not None:
             upstreams = ChainMap(upstreams_by_destination(snapshot), snapshot.addresses.upstreams)
             counted = self.telemetry.connections(Direction.OUTBOUND, OutboundManager.peer_kind)
             accept = partial(Redirected, upstreams, self._accept_redirected, counted)
             wanted[TRANSPARENT] = ListenerSpec(snapshot.transparent, accept)
-        wanted |= self._rows.specs(snapshot)
         if snapshot.egress is not None:
             wanted[EGRESS] = ListenerSpec(snapshot.egress.listen, self.egress.accept, shared=True)
         return wanted | self._plaintext.specs([spec.address for spec in wanted.values()])

@@ -222,6 +222,7 @@ class WorkerPool:
         ours, theirs = socket.socketpair()
         with theirs:
             words = [theirs.fileno(), worker.number, len(self._workers), *self._log_style]
+            words += self._snapshot.upstream_users
             command = [*python_command(), "-c", PROGRAM.format(sys.path), *map(str, words)]
             environment = without_working_directory(os.environ)
             process = worker.process = await start_process(

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.e2e.closed_ports.small_site import as_user, status
 from tests.e2e.host_api import api
 from tests.support.machines.hosts import lan
 from tests.support.refusals import id_in
@@ -233,6 +234,25 @@ def ways_of_rights(mesh, user):
         )
 
 
+def way_of_local_users(mesh):
+    """Two services share a machine. The user of the one that is denied tries both upstream ports."""
+    ports = {"web": 9200, "crawler": 9201}
+    users = {"web": 1001, "crawler": 1002}
+    well = mesh.hosts["well"]
+    for name, port in ports.items():
+        well.start(
+            f"weft run --service {name} --user {users[name]} --upstream stock={port} -- sleep infinity"
+        )
+        wait(
+            lambda name=name, port=port: status(well, f"127.0.0.1:{port}", as_user(users[name])) == 200, name
+        )
+
+    def passes(host):
+        return any(status(host, f"127.0.0.1:{port}", as_user(users["web"])) == 200 for port in ports.values())
+
+    return Way("intention create --deny web stock", "intention create --replace web stock", passes, ("well",))
+
+
 def way_of_paths(mesh):
     """Its reversal is no pure grant, because an allow may need a normalised path."""
     raw = {"HTTP": {"Incoming": {"RequestNormalization": {"InsecureDisablePathNormalization": True}}}}
@@ -264,7 +284,7 @@ def test_exit_0_means_that_the_probe_is_refused_everywhere(tmp_path, seed):
         mesh.start()
         ways = [way for name in RUNS_ON for way in (*ways_of_calls(mesh, name), *ways_of_rights(mesh, name))]
         ways += (way for name in RUNS_ON for way in ways_into_peer(mesh, name))
-        ways.append(way_of_paths(mesh))
+        ways += way_of_local_users(mesh), way_of_paths(mesh)
         for way in ways:
             for host in (mesh.hosts[name] for name in way.places):
                 wait(lambda way=way, host=host: way.passes(host), f"{host.name} passes before: {way.take}")

@@ -26,7 +26,7 @@ OUR_NAMES = ("weft", "weft_cli", "weft_instance", "registry", "sidecar", "ca")
 
 LOOPBACK = (
     "every process on this machine can call an application directly, and as its service unless that has a "
-    "user of its own; on a shared machine, use --user, a unit's User=, or Unix sockets"
+    "user of its own; on a shared machine, use --user, a unit's User=, or LocalBindSocketPath"
 )
 
 

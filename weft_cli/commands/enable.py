@@ -16,6 +16,7 @@ from weft.kernel.errors import EnvironmentProblem, Unavailable, UsageError, Weft
 
 from ..client.api_options import lazy_api_options, reject_cluster_flag
 from ..client.permissions import may_run
+from ..options import upstream_users
 from ..options.basic import GroupedCommand, parse_unit_name, require_single_word
 from ..options.changes import accept_option
 from ..options.checks import check_options, meta_option, ports_option, public_port_option
@@ -74,6 +75,7 @@ orders listens on port 9001 and calls billing at 127.0.0.1:9002:
 @meta_option
 @check_options
 @public_port_option
+@upstream_users.upstream_user_option
 @discovery_options
 @metrics_options
 @accept_option()
@@ -93,7 +95,7 @@ def command(
 
     The command writes /etc/weft/services/NAME.env, stores the token beside it, and starts weft-service@NAME.
     Run it again with all flags to change them: only a change of the default port, --id, --http-addr,
-    --mesh-discovery, --discovery-addr, --metrics-path or --metrics-port restarts the
+    --upstream-user, --mesh-discovery, --discovery-addr, --metrics-path or --metrics-port restarts the
     sidecar. Your own lines in the file stay. If nothing differs, the command prints the line `unchanged`.
 
     A new service joins the machine's shared proxy, weft-proxy@main, unless it needs a process of its own.
@@ -106,7 +108,8 @@ def command(
     refuses tags and metadata with which no route leads to the last instance of a service that was called in
     the last ten minutes.
 
-    --unit adds a drop-in to the program's unit. The command never starts or restarts that unit.
+    --unit adds a drop-in to the program's unit. The command never starts or restarts that unit. If it has a
+    User= other than root, only that user and root may connect to a new instance's upstreams.
 
     A service on this machine's list needs no token. It gets its local secret, also in place of a token that
     it has. Any other service keeps its token unless you give one. A token that expires or can create tokens
@@ -143,6 +146,9 @@ def command(
     if record:
         records.require_same_id(record, instance_id)
     earlier = records.variables(record.key) if record else {}
+    variables[upstream_users.VARIABLE] = _upstream_users(
+        params["upstream_user"], unit, earlier if record else None
+    )
     kept_id = instance_id or earlier.get("WEFT_ID", "")
     instance = build_instance(api, service, params | {"upstream": upstream, "id": kept_id, "address": ""})
     key = record.key if record else records.new_key(siblings, service, instance.id)
@@ -217,6 +223,18 @@ def _only_move(instances: list[records.Record], instance_id: str, proxy: str, fo
     (record,) = chosen
     proxies.require_apart(proxy, [other.key for other in instances if other != record])
     _report(record.service, record.id, form, has_changed=enable_proxy.move(record, proxy))
+
+
+def _upstream_users(named: tuple[str, ...], unit: str | None, before: dict[str, str] | None) -> str:
+    """Returns the uids that may use the upstreams. `before` has an enabled instance's variables.
+
+    One that admits everyone goes on doing so, unless users are `named`.
+    """
+    stored = before.get(upstream_users.VARIABLE, "") if before else ""
+    if before is not None and not (named or stored):
+        return ""
+    own = application.fixed_uid(unit) if unit else None
+    return " ".join(sorted({*named, str(own)} if own else {*named})) or stored
 
 
 def _warn_of_private_sockets(instance: Instance, key: str) -> None:

@@ -79,7 +79,7 @@ def _parse_stop_timeout(context: click.Context, option: click.Parameter, text: s
     "--user",
     metavar="USER",
     help="Run the application as this user, without the variables that hold or name secrets of Weft or "
-    "Consul. Needs root.",
+    "Consul. Only that user and root may then connect to its upstreams. Needs root.",
 )
 @click.option(
     "--pass-token",
@@ -125,6 +125,9 @@ def command(api: ApiClient, service: str | None, application: tuple[str, ...], *
     user = _resolve_user(params["user"])
     if params["redirect"] and user is None:
         raise click.UsageError("--redirect needs --user: the rules match all processes of one user")
+    own_uid = user.pw_uid if user else os.geteuid()
+    if params["upstream_user"] or (user and own_uid):  # root's program may well change its user
+        params["upstream_user"] += (str(own_uid),)
     return launch(api, service, application, params, user)
 
 

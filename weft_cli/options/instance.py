@@ -16,6 +16,7 @@ from weft.host import linux
 from weft.kernel.addresses import is_loopback, split_host_port
 
 from ..process import silence_grpc
+from . import upstream_users
 from .basic import host_option, parse_pair
 from .checks import (
     GRPC_PORT,
@@ -45,7 +46,7 @@ if TYPE_CHECKING:
 INSTANCE_OPTIONS = (
     *("port", "upstream", "id", "address", "sidecar_port", "tag", "meta"),
     *("check_http", "check_grpc", "public_port", "redirect_port", "catch"),
-    *("mesh_discovery", "discovery_addr"),
+    *("mesh_discovery", "discovery_addr", "upstream_user"),
 )
 """The options that need `--service`."""
 _LIVE_OPTIONS = ("port", "upstream", "tag", "meta", "check_http", "check_grpc", "public_port")
@@ -99,6 +100,7 @@ def instance_options(function: FC, *, takes_variables: bool = False) -> FC:
         meta_option,
         check_options,
         public_port_option,
+        upstream_users.upstream_user_option,
         partial(discovery_options, starts_application=takes_variables),
     )
     function = listener_options(function)
@@ -175,6 +177,7 @@ def reparse_options(
         "WEFT_ID": running.id,
         "WEFT_DISCOVERY_ADDR": discovery,
         "WEFT_MESH_DISCOVERY": discovery and "1",
+        upstream_users.VARIABLE: " ".join(params.get("upstream_user", ())),
         **metrics_variables(params),
     }
     if any(rest.pop(name, value) != value for name, value in fixed.items()):

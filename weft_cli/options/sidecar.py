@@ -9,6 +9,7 @@ from click.decorators import FC
 
 from .basic import log_level_option, parse_timeout, seconds_between
 from .metrics import metrics_port
+from .upstream_users import admitted_uids
 
 if TYPE_CHECKING:
     from sidecar.config.options import SidecarConfig
@@ -111,4 +112,5 @@ def sidecar_config(
         drain_timeout_s=params["drain_timeout"],
         linger_s=params.get("linger", 0.0),
         app_metrics=MetricsEndpoint(port, params["metrics_path"]) if port else None,
+        upstream_users=admitted_uids(params.get("upstream_user", ())),
     )

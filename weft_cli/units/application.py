@@ -5,9 +5,11 @@ needed. The application has only `Wants=` on them, so no failure, stop or restar
 (systemd.unit(5)). `key` is that of the instance's record.
 """
 
+from contextlib import suppress
 from pathlib import Path
 
-from weft.kernel.errors import EnvironmentProblem
+from weft.kernel.errors import EnvironmentProblem, UsageError
+from weft_instance.redirect.machine import lookup_user
 
 from . import systemd
 
@@ -56,6 +58,15 @@ def warning(unit: str) -> str:
     if services and systemd.show(unit, "Type") == "oneshot":
         return f"{unit} only groups other units; pass the one that runs the program, such as {services[0]}"
     return ""
+
+
+def fixed_uid(unit: str) -> int | None:
+    """Returns the uid of the unit's `User=`, or None if it has none that lasts."""
+    name = systemd.show(unit, "User")
+    with suppress(UsageError):  # the user does not exist yet
+        if name and systemd.show(unit, "DynamicUser") != "yes":
+            return lookup_user(name).pw_uid
+    return None
 
 
 def check(unit: str) -> None:

@@ -27,7 +27,8 @@ def with_local_secret(request: web.BaseRequest, supervised: Supervised) -> web.B
     may_leave_route = ".." in request.path.split("/")
     if has_token or may_leave_route or not secret.startswith(LOCAL_PREFIX) or request.transport is None:
         return request
-    if peer_uid(request.transport.get_extra_info("socket")) not in supervised.trusted_users:
+    ends = map(request.transport.get_extra_info, ("peername", "sockname"))
+    if peer_uid(*ends) not in supervised.trusted_users:
         return request
     headers = CIMultiDict(request.headers)
     headers[_TOKEN_HEADERS[0]] = secret

@@ -5,9 +5,8 @@ import json
 import sys
 
 import pytest
-
-from tests.e2e.closed_ports import frameworks
 from tests.e2e.closed_ports.small_site import (
+    as_user,
     never_connects,
     site_in,
     status,
@@ -15,6 +14,8 @@ from tests.e2e.closed_ports.small_site import (
     tables,
     wait,
 )
+
+from tests.e2e.closed_ports import frameworks
 from tests.e2e.host_api import api
 
 pytestmark = pytest.mark.peer("nft", "curl")
@@ -105,6 +106,20 @@ def test_sidecar_closes_an_open_port_unless_other_machines_use_it(site):
     (left,) = tables(site.vm)
     assert f"nft delete table inet {left}" in site.doctor()
     site.vm.run(f"nft delete table inet {left}")
+
+
+@pytest.mark.parametrize("workers", [1, pytest.param(2, marks=pytest.mark.long)])
+def test_upstream_port_admits_only_the_applications_users(site, workers):
+    vm = site.vm
+    site.put(Kind="service-intentions", Name="books", Sources=[{"Name": "web", "Action": "allow"}])
+    books = site.start("books", f"run --service books --port 9041 --drain-timeout 0 -- {SERVER} 9041")
+    flags = f"--user 1001 --upstream-user 1002 --upstream books=9141 --workers {workers} --drain-timeout 0"
+    web = site.start("web", f"run --service web {flags} -- sleep 600")
+    wait(lambda: status(vm, "127.0.0.1:9141") == 200, "root is served")
+    assert [status(vm, "127.0.0.1:9141", as_user(uid)) for uid in (1001, 1002, 1003)] == [200, 200, 0]
+    wait(lambda: "pass --upstream-user 1003" in vm.said(), "the log has the remedy")
+    site.stop("web", web)
+    site.stop("books", books)
 
 
 @pytest.mark.long

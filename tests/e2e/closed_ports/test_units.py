@@ -7,9 +7,9 @@ import shutil
 import subprocess
 
 import pytest
+from tests.e2e.closed_ports.small_site import as_user, never_connects, status, tables, wait
 
 from tests.e2e.closed_ports import frameworks
-from tests.e2e.closed_ports.small_site import as_user, never_connects, status, tables, wait
 from tests.e2e.package_load import no_failed_call
 from tests.e2e.test_package import INSTALL_S, block
 from tests.proving import image
@@ -77,6 +77,7 @@ def test_unedited_frameworks_stay_closed_through_crashes_reloads_and_a_reboot():
                 assert "closed to other machines" in vm.run(f"weft enable {name} {flags} 2>&1")
                 vm.run(f"systemctl enable --now {name}", timeout_s=INSTALL_S)
             await_all()
+            assert status(vm, "127.0.0.1:13000", as_user(1003)) == 0
             for typed in (
                 "systemctl kill --signal=KILL weft-proxy@main",
                 "systemctl reload weft-service@express",
@@ -114,6 +115,7 @@ def test_port_in_use_stays_open_through_an_upgrade_until_doctors_command_closes_
         vm.run(f"weft enable shop {flags} && systemctl enable --now shop", timeout_s=INSTALL_S)
         with no_failed_call(stranger, f"{vm.address}:9001"):
             vm.run(block("upgrading.md", "Prepare"), timeout_s=INSTALL_S)
+            assert "vm/shop-9001 listens on 0.0.0.0:9001" in operator(vm, "config check-upgrade")
             vm.run("systemctl reload weft-service@shop")
             assert vm.run(f"weft enable shop {flags}").endswith("unchanged\n")
             vm.run("systemctl restart weft-service@shop")

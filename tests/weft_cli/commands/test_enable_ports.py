@@ -90,3 +90,31 @@ def test_port_of_the_last_release_is_closed_only_by_the_command_that_doctor_name
     ((step,),) = (finding.remedy for finding in check_ports("vm") if finding.remedy)
     assert run(step.command.split()[1:]) == 0
     assert ports.closed("web") == {port} and records.variables("web") == stored
+
+
+@pytest.mark.parametrize(
+    ("properties", "flags", "admitted"),
+    [
+        ({"User": "1001"}, [], "1001"),
+        ({"User": "1001"}, ["--upstream-user=1002"], "1001 1002"),
+        ({"User": "1001"}, ["--upstream-user=*"], "* 1001"),
+        ({"User": "root"}, [], ""),
+        ({"User": ""}, [], ""),
+        ({"User": "1001", "DynamicUser": "yes"}, [], ""),
+    ],
+)
+def test_upstreams_admit_the_units_fixed_user(machine, units, properties, flags, admitted):
+    units.properties = {("shop.service", name): value for name, value in properties.items()}
+    assert run(["enable", "web", "--unit=shop", *flags]) == 0
+    assert records.variables("web").get("WEFT_UPSTREAM_USER", "") == admitted
+
+
+def test_later_run_neither_restricts_an_open_instance_nor_opens_a_restricted_one(machine, units):
+    def admitted(*flags):
+        assert run(["enable", "web", *flags]) == 0
+        return records.variables("web").get("WEFT_UPSTREAM_USER", "")
+
+    units.properties = {("shop.service", "User"): "1001"}
+    assert admitted() == admitted("--unit=shop") == ""
+    assert admitted("--unit=shop", "--upstream-user=1002") == "1001 1002"
+    assert admitted("--unit=shop") == admitted() == "1001"

@@ -1,0 +1,29 @@
+"""An upstream's port admits only the users that the sidecar was given."""
+
+import asyncio
+import contextlib
+import dataclasses
+import os
+
+import pytest
+
+from tests.support.data_plane.proxy_engines import LOOPBACK, EngineMesh, cuts, outbound_port
+from tests.support.waiting import until
+
+ME = os.geteuid()
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+@pytest.mark.parametrize(("users", "is_admitted"), [([], True), ([ME, ME + 1], True), ([ME + 1], False)])
+async def test_only_the_given_users_are_admitted(host, users, is_admitted):
+    async with contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback((mesh := EngineMesh()).close)
+        orders = mesh.upstream("orders", []).at(dataclasses.replace(LOOPBACK, host=host))
+        snapshot = mesh.snapshot("web", upstreams=[orders])
+        web = await mesh.engine(dataclasses.replace(snapshot, upstream_users=frozenset(users)))
+        with contextlib.suppress(ConnectionResetError):
+            _, writer = await asyncio.open_connection(host, outbound_port(web))
+            stack.callback(writer.close)
+        await until(lambda: web.outbound["orders"].sniffing or cuts(web), "it has decided")
+        assert bool(web.outbound["orders"].sniffing) == is_admitted
+        assert cuts(web) == ({} if is_admitted else {"other_user": 1})
