@@ -11,7 +11,7 @@ from weft.api_client.client import ApiClient, ApiError
 from weft.protocol.releases import THIS_RELEASE
 
 from ..client.api_options import api_options
-from ..upgrade_checks import guards, logins, peers, registrations, versions
+from ..upgrade_checks import guards, logins, open_ports, peers, registrations, versions
 from ..upgrade_checks.finding import Finding
 from ..views.output import say, show_json, takes_format
 from ..views.progress import working
@@ -22,6 +22,7 @@ CHECKS: dict[str, Check] = {
     "agents": versions.check_agents,
     "proxies": versions.check_proxies,
     "peers": versions.check_peers,
+    "open ports": open_ports.check_open_ports,
     "auth methods": logins.check_auth_methods,
     "ways into peers": peers.check_ways_to_peers,
     "guards": guards.check_guards,

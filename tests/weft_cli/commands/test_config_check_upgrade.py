@@ -184,3 +184,9 @@ def test_names_what_will_be_refused_after_the_upgrade(check_upgrade, changes, co
     result, lines = check_upgrade(changes)
     findings = [line for line in lines if not line.startswith("Found nothing")]
     assert (result, [words in line for line in findings]) == (code, [True] if words else [])
+
+
+def test_open_port_is_a_note(check_upgrade):
+    exposed = check("web-1", "passing") | {"Code": "exposed", "Facts": {"addresses": ["0.0.0.0:80"]}}
+    code, lines = check_upgrade({CHECKS: [exposed]})
+    assert code == 0 and lines[-1].startswith("note: vm1/web-1 listens on 0.0.0.0:80.")
