@@ -369,8 +369,10 @@ def test_leave_works_while_agent_and_servers_are_down(machine: Booted) -> None:
     machine.write("/root/vm1.join", operator(machine, "join-token create --node-prefix vm"), "0600")
     weft(machine, "join 127.0.0.1 --token-file /root/vm1.join --node-name vm1")
     machine.run("systemctl", "stop", "weft-agent", "weft-server")
-    remedy = weft(machine, "leave 2>&1").rpartition("run on a server: weft ")[2]
-    assert left_behind(machine) == []
+    assert weft(machine, "leave 2>&1; echo $?").endswith("weft operator remove-agent vm1\n1")
+    assert left_behind(machine) == ["/etc/weft/leaving.json"]
     machine.start("weft-server")
-    operator(machine, remedy)
+    assert "vm1" in operator(machine, "operator agents")
+    assert weft(machine, "leave 2>&1") == SERVER_STAYS
+    assert left_behind(machine) == []
     assert "vm1" not in operator(machine, "operator agents")
