@@ -8,6 +8,7 @@ goes through its caller's sidecar to a peer.
 import json
 import random
 import sys
+import time
 from collections.abc import Callable
 from itertools import product
 from typing import NamedTuple
@@ -16,6 +17,7 @@ import pytest
 
 from tests.e2e.closed_ports.small_site import as_user, status
 from tests.e2e.host_api import api
+from tests.support.identity import tokens
 from tests.support.machines.hosts import lan
 from tests.support.refusals import id_in
 from tests.support.waiting import eventually
@@ -48,6 +50,11 @@ def wait(condition, what):
 
 def status_of(host, arguments):
     return int(host.run(f"curl -s -m 5 -o /dev/null -w '%{{http_code}}' {arguments}", check=False))
+
+
+def reads_agent(token):
+    request = f"-H 'X-Consul-Token: {token['SecretID']}' 127.0.0.1:8500/v1/agent/self"
+    return lambda host: status_of(host, request) == 200
 
 
 class Way(NamedTuple):
@@ -143,8 +150,7 @@ class Mesh:
 
     def reads(self, **links):
         token = api(self.server, "PUT", "acl/token", {key: [{"Name": name}] for key, name in links.items()})
-        request = f"-H 'X-Consul-Token: {token['SecretID']}' 127.0.0.1:8500/v1/agent/self"
-        return token["AccessorID"], lambda host: status_of(host, request) == 200
+        return token["AccessorID"], reads_agent(token)
 
     def weft(self, words):
         said = self.server.run(f"weft {words}; echo $? > code", check=False)
@@ -251,6 +257,36 @@ def way_of_local_users(mesh):
         return any(status(host, f"127.0.0.1:{port}", as_user(users["web"])) == 200 for port in ports.values())
 
     return Way("intention create --deny web stock", "intention create --replace web stock", passes, ("well",))
+
+
+def ways_of_logins(mesh, user):
+    """Each way has an auth method of its own, with one rule and one login."""
+    config = {
+        "JWTValidationPubKeys": [tokens.public_pem("p256")],
+        "JWTSupportedAlgs": ["ES256"],
+        "BoundAudiences": ["*"],
+        "ClaimMappings": {"sub": "name"},
+    }
+    reads, hides = f"{user}-reads", f"{user}-hides"
+    for name, rules in (reads, READS_AGENT), (hides, HIDES_AGENTS):
+        api(mesh.server, "PUT", "acl/policy", {"Name": name, "Rules": rules})
+    takes = (
+        "update RULE --selector 'value.name != ada'",
+        f"update RULE --bind-name {hides}",
+        "update RULE --bind-type role",
+        "delete RULE",
+        f"create --method METHOD --bind-type policy --bind-name {hides} --selector any",
+    )
+    for at, take in enumerate(takes):
+        method = f"{user}-{at}"
+        api(mesh.server, "PUT", "acl/auth-method", {"Name": method, "Type": "jwt", "Config": config})
+        binding = {"AuthMethod": method, "BindType": "policy", "BindName": reads}
+        rule = api(mesh.server, "PUT", "acl/binding-rule", binding)["ID"]
+        bearer = tokens.token({"sub": "ada", "iat": int(time.time())})
+        token = api(mesh.server, "POST", "acl/login", {"AuthMethod": method, "BearerToken": bearer})
+        words = take.replace("RULE", rule).replace("METHOD", method)
+        give = f"acl binding-rule update {rule} --selector any" if at == 0 else ""
+        yield Way(f"acl binding-rule {words}", give, reads_agent(token), RUNS_ON[user])
 
 
 def way_of_paths(mesh):
