@@ -5,6 +5,8 @@ import json
 import sys
 
 import pytest
+
+from tests.e2e.closed_ports import frameworks
 from tests.e2e.closed_ports.small_site import (
     as_user,
     never_connects,
@@ -14,8 +16,6 @@ from tests.e2e.closed_ports.small_site import (
     tables,
     wait,
 )
-
-from tests.e2e.closed_ports import frameworks
 from tests.e2e.host_api import api
 
 pytestmark = pytest.mark.peer("nft", "curl")

@@ -7,9 +7,9 @@ import shutil
 import subprocess
 
 import pytest
-from tests.e2e.closed_ports.small_site import as_user, never_connects, status, tables, wait
 
 from tests.e2e.closed_ports import frameworks
+from tests.e2e.closed_ports.small_site import as_user, never_connects, status, tables, wait
 from tests.e2e.package_load import no_failed_call
 from tests.e2e.test_package import INSTALL_S, block
 from tests.proving import image

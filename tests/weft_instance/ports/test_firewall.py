@@ -4,8 +4,8 @@ import subprocess
 import sys
 
 import pytest
-from tests.e2e.closed_ports.small_site import status, stay_connected, tables, wait
 
+from tests.e2e.closed_ports.small_site import status, stay_connected, tables, wait
 from tests.support.machines.hosts import lan
 from tests.support.processes import Child
 
