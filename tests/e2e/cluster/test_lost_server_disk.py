@@ -167,9 +167,10 @@ def rotate_the_root(site):
     off, killed = site.vms["off"], site.servers[2]
     unused = json.loads(site.weft("join-token create --node later --format json"))["ID"]
     site.shut_down(off)
-    killed.run("kill -STOP $(cat server.pid)")
+    killed.cut()
     wait(lambda: site.weft("operator rotate-server-root"), "the root is added")
     killed.run("kill -KILL $(cat server.pid)")
+    killed.heal()
     assert "have not confirmed the new root: s3" in site.refusal("operator retire-server-root")
     site.start(killed, "server")
 
@@ -204,7 +205,8 @@ def replace_the_other_secrets(site, old_tokens):
     for token in old_tokens:
         if name := token["Description"].partition("Agent of ")[2]:
             site.give_join_token(site.vms[name])
-            site.weft(f"acl token delete {token['AccessorID']} --keep-credentials")
+            delete = f"acl token delete {token['AccessorID']} --keep-credentials"
+            site.weft(f"{delete} --accept {id_in(site.refusal(delete))}")
             until_new_token(site.vms[name], token)
             site.until_well()
         elif "any-service" in str(token.get("Policies")):
