@@ -320,6 +320,7 @@ def test_exit_0_means_that_the_probe_is_refused_everywhere(tmp_path, seed):
         mesh.start()
         ways = [way for name in RUNS_ON for way in (*ways_of_calls(mesh, name), *ways_of_rights(mesh, name))]
         ways += (way for name in RUNS_ON for way in ways_into_peer(mesh, name))
+        ways += (way for name in RUNS_ON for way in ways_of_logins(mesh, name))
         ways += way_of_local_users(mesh), way_of_paths(mesh)
         for way in ways:
             for host in (mesh.hosts[name] for name in way.places):
