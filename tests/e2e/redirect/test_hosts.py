@@ -185,7 +185,7 @@ def test_redirect_reports_overlapping_network_and_missing_systemd_slice(hosts):
     s1.run("ip route add 242.0.0.0/16 dev eth0")
     assert "eth0 has a route to 242.0.0.0/16" in s1.run(f"{hold} --user 1", check=False)
     s1.run(f"weft redirect on a-b.c --user 1 --catch {OLD_ADDRESS}=x --dry-run > r && nft -c -f r")
-    assert s1.run("nft list ruleset") == ""
+    assert s1.run("nft list tables | sed -E '/weft_(closed|held)_orders/d'") == ""
 
 
 @contextmanager
