@@ -12,8 +12,6 @@ from .cuts import report_cut
 from .listener_set import ListenerSpec
 from .socket_options import reset_at_close
 
-_OF_CLOSED = "the caller closed before its user was known; let it wait, or pass --upstream-user '*'"
-
 
 def only_for(
     users: frozenset[int], specs: Mapping[str, ListenerSpec], telemetry: Telemetry
@@ -30,7 +28,10 @@ def only_for(
 
 
 class _Checked(asyncio.Protocol):
-    """Hands a connection of one of `users` to the protocol that `accept` returns, and resets any other."""
+    """Resets a connection of another user than `users`, and hands any other to what `accept` returns.
+
+    The kernel forgets the user of a closed socket. A client that sends and closes at once must lose nothing.
+    """
 
     __slots__ = ("_accept", "_telemetry", "_users")
 
@@ -44,12 +45,12 @@ class _Checked(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         own = transport.get_extra_info("sockname")
         uid = peer_uid(transport.get_extra_info("peername"), own)
-        if uid in self._users:
+        if uid is None or uid in self._users:
             protocol = self._accept()
             transport.set_protocol(protocol)
             protocol.connection_made(transport)
             return
-        remedy = _OF_CLOSED if uid is None else f"to admit that user, pass --upstream-user {uid}"
+        remedy = f"to admit that user, pass --upstream-user {uid}"
         report_cut(self._telemetry, "other_user", uid=uid, port=own and own[1], remedy=remedy)
         reset_at_close(transport)
         cast(asyncio.Transport, transport).abort()

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import dataclasses
 import os
+import socket
 
 import pytest
 
@@ -27,3 +28,14 @@ async def test_only_the_given_users_are_admitted(host, users, is_admitted):
         await until(lambda: web.outbound["orders"].sniffing or cuts(web), "it has decided")
         assert bool(web.outbound["orders"].sniffing) == is_admitted
         assert cuts(web) == ({} if is_admitted else {"other_user": 1})
+
+
+async def test_client_that_sends_and_closes_at_once_is_not_refused():
+    async with contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback((mesh := EngineMesh()).close)
+        snapshot = mesh.snapshot("web", upstreams=[mesh.upstream("orders", [])])
+        web = await mesh.engine(dataclasses.replace(snapshot, upstream_users=frozenset([ME])))
+        with socket.create_connection(("127.0.0.1", outbound_port(web))) as client:
+            client.sendall(b"a line for the log\n")
+        await asyncio.sleep(1)
+        assert "other_user" not in cuts(web)
