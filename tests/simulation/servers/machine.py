@@ -279,7 +279,9 @@ class _DiskThread(DiskThread):
 
 @contextmanager
 def substitutes(entries_kept: int) -> Iterator[None]:
-    no_tls = SimpleNamespace(name="", for_client=list, for_server=list, check=lambda proof, now: 1e6)
+    no_tls = SimpleNamespace(
+        name="", roots=frozenset, for_client=list, for_server=list, check=lambda proof, now: 1e6
+    )
     numbers = itertools.count()
 
     def in_order_of_use(connection: Connection) -> int:

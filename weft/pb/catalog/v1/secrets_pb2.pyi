@@ -25,34 +25,34 @@ class ChangeSecrets(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SET_FIELD_NUMBER: _builtins.int
+    SET_SERVER_ROOTS_FIELD_NUMBER: _builtins.int
     CREATE_TOKEN_FIELD_NUMBER: _builtins.int
     REDEEM_TOKEN_FIELD_NUMBER: _builtins.int
     KEEP_AGENTS_TOKEN_FIELD_NUMBER: _builtins.int
-    SET_SERVER_ROOTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def set(self) -> Global___SetSecrets: ...
+    @_builtins.property
+    def set_server_roots(self) -> Global___SetServerRoots: ...
     @_builtins.property
     def create_token(self) -> Global___CreateKeyedJoinToken: ...
     @_builtins.property
     def redeem_token(self) -> Global___RedeemServerToken: ...
     @_builtins.property
     def keep_agents_token(self) -> Global___KeepAgentsToken: ...
-    @_builtins.property
-    def set_server_roots(self) -> Global___SetServerRoots: ...
     def __init__(
         self,
         *,
         set: Global___SetSecrets | None = ...,
+        set_server_roots: Global___SetServerRoots | None = ...,
         create_token: Global___CreateKeyedJoinToken | None = ...,
         redeem_token: Global___RedeemServerToken | None = ...,
         keep_agents_token: Global___KeepAgentsToken | None = ...,
-        set_server_roots: Global___SetServerRoots | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "create_token", b"create_token", "keep_agents_token", b"keep_agents_token", "redeem_token", b"redeem_token", "set", b"set", "set_server_roots", b"set_server_roots"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
     _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "create_token", b"create_token", "keep_agents_token", b"keep_agents_token", "redeem_token", b"redeem_token", "set", b"set", "set_server_roots", b"set_server_roots"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["set", "create_token", "redeem_token", "keep_agents_token", "set_server_roots"]  # noqa: Y015
+    _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["set", "set_server_roots", "create_token", "redeem_token", "keep_agents_token"]  # noqa: Y015
     _WhichOneofArgType_change: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_change) -> _WhichOneofReturnType_change | None: ...
 
