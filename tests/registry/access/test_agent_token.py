@@ -49,7 +49,6 @@ async def test_member_is_shut_down_only_after_an_orderly_stop_without_instances(
         await site.machine.told("PUT", "/v1/agent/service/register", {"Name": "web"})
     await site.sync()
     await site.agents.aclose()
-    await until(lambda: site.state[MEMBERS].get(("vm1",)).silent_ms)
     report = liveness.silent_report(site.state[MEMBERS].get(("vm1",)), has_stopped=has_stopped)
     await site.server.client.registry._writer.propose(lambda stamp: liveness.report_agents(stamp, [report]))
     tags = (await site.server.told("GET", "/v1/agent/members"))[-1]["Tags"]
