@@ -23,7 +23,8 @@ def owned_url(url: URL) -> URL:
     """
     assert url.host and url.port
     found = listeners(url.port)
-    for host in _LOCALHOST if url.host == "localhost" else (url.host,):
+    hosts = _LOCALHOST if url.host == "localhost" else (url.host,)
+    for host in hosts:
         owners = {listener.uid for listener in found if listener.accepts_host(host)}
         if owners and owners <= _trusted_users():
             return url.with_host(host)

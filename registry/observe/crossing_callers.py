@@ -24,7 +24,9 @@ def crossing_callers(state: State, service: str, default_allow: bool) -> Iterato
     """Yields None for the other rows, so that its reader can pause."""
     routing = services_routing_to({service}, routing_entries(state))
     names = {name for name in routing if any(service in way.names for way in ways_of(state, name))}
-    for row in state[SERVICES].values() if names else ():
+    if not names:
+        return
+    for row in state[SERVICES].values():
         caller = row.connects_to or row.name
         if _may_call(state, row, names) and action_for(state, caller, service, default_allow)[0] != "allow":
             yield CrossingCaller(row, max(map(state.index_of, source_watch_keys(state, caller))))

@@ -71,7 +71,9 @@ class HiddenPaths:
         self.is_needed = bool(self._routes)
         self._entrances: dict[str, list[_Entrance]] = {}  # by upstream
         self.reads = matcher_inputs(route.matcher for routes in self._routes.values() for route, _ in routes)
-        for rule, earlier in _behind_hiding_rules(port) if self.is_needed else ():
+        if not self.is_needed:
+            return
+        for rule, earlier in _behind_hiding_rules(port):
             entrance = _Entrance(rule, earlier)
             self.reads |= matcher_inputs(matcher for _, matchers in entrance.earlier for matcher in matchers)
             for split in rule.route.splits:
