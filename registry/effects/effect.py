@@ -18,7 +18,7 @@ from ..catalog.tables.machines import MACHINES, entries_of
 from ..catalog.tables.members import MEMBERS, MEMBERS_BY_ACCESSOR
 from ..catalog.tables.peerings import PEERINGS, established_peer
 from ..catalog.tables.revocations import REVOCATIONS
-from ..catalog.tables.roots import ROOTS
+from ..catalog.tables.roots import ROOTS, active_root
 from ..catalog.tables.services import get_instance
 from ..changes.access.compare import access_changes, entry_gains
 from ..changes.access.finding import Finding, Level, States
@@ -140,9 +140,12 @@ def _of_acl(text: str, subject: str, level: Level = Level.STRICTER) -> Finding:
 
 def _other_gains(states: States, rights: RightsComparison | None) -> Iterator[Finding | None]:
     trusted = {root.signing_key_id for root in states.before[ROOTS].values()}  # a reissued root keeps its key
+    signing = active_root(states.before)
     for root in states.after[ROOTS].values():
         if root.signing_key_id not in trusted and root.not_after_ms > states.after.time_ms:
             yield Finding(Level.WARNING, "this trusts the retired CA root", root.id)
+        elif signing and root.signing_key_id != signing.signing_key_id and root == active_root(states.after):
+            yield Finding(Level.WARNING, "this signs again with the replaced CA root", root.id)
     if rights is None:
         return
     for sentence in rights.widenings():

@@ -25,6 +25,7 @@ from registry.catalog.state import State
 from registry.catalog.tables.acl_tokens import TOKENS, bootstrap_acl
 from registry.catalog.tables.cluster_secrets import SECRETS
 from registry.catalog.tables.revocations import REVOCATIONS
+from registry.catalog.tables.roots import active_root
 from registry.catalog.tables.services import SERVICES
 from registry.cluster.servers import find_server
 from registry.identity.server_proof import ServerProof
@@ -501,3 +502,18 @@ async def test_large_restore_needs_no_temporary_file(new, tmp_path, monkeypatch)
     archive = await archive_of(new.client)
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
     assert await restore(new, archive) == (200, "")
+
+
+async def test_restore_that_undoes_a_rotation_of_the_ca_is_refused_until_that_is_accepted(
+    new: Guarded,
+) -> None:
+    def signing() -> str:
+        return active_root(new.client.registry.log.view()).id
+
+    archive, before = await archive_of(new.client), signing()
+    await new.told("PUT", "/v1/connect/ca/configuration?rotate", {})
+    await until(lambda: signing() != before)
+    status, said = await restore(new, archive)
+    assert status == 409 and "signs again with the replaced CA root" in said
+    assert (await restore(new, archive, f"?accept={id_in(said)}"))[0] == 200
+    assert signing() == before

@@ -20,6 +20,7 @@ from registry.processes.server import Registry
 from registry.processes.settings import ServerSettings
 from tests.support.control_plane.registry import running_registry
 from tests.support.identity.external_ca import ExternalAuthority, named, new_key, openssl_refusal, pem
+from tests.support.refusals import id_in
 from tests.support.waiting import until
 from weft.formats.json_body import TEXT_CHARS_MAX
 from weft.identity.spiffe import SpiffeId
@@ -51,6 +52,13 @@ async def install(client, signed):
 async def refusal(client, signed):
     status, _, body = await client.call("PUT", f"{CA}/chain", chain_body(signed))
     return f"{status} {body.decode()}"
+
+
+async def accepted_restore(client, saved):
+    """The path of a restore that undoes a change of the signing root."""
+    status, _, refusal = await client.call("PUT", "/v1/snapshot", saved)
+    assert status == 409 and b"replaced CA root" in refusal
+    return f"/v1/snapshot?accept={id_in(refusal.decode())}"
 
 
 async def warnings_of(client, path, body):
@@ -247,7 +255,7 @@ async def test_restore_keeps_the_chain_and_a_newer_request():
         saved = (await client.call("GET", "/v1/snapshot"))[2]
         asked = await request(client)
         await client.call("DELETE", f"{CA}/chain")
-        await client.put("/v1/snapshot", saved)
+        await client.put(await accepted_restore(client, saved), saved)
         assert await is_under_company(client)
         assert (await install(client, COMPANY.sign(asked)))["Changed"]
 
@@ -260,7 +268,7 @@ async def test_restore_from_before_a_chain_warns_and_keeps_its_key(is_renewal):
         saved = (await client.call("GET", "/v1/snapshot"))[2]
         assert await warnings_of(client, "/v1/snapshot", saved) == ""
         signed = await certify(client)
-        warning = await warnings_of(client, "/v1/snapshot", saved)
+        warning = await warnings_of(client, await accepted_restore(client, saved), saved)
         assert ("another external chain" if is_renewal else "no external chain") in warning
         assert (await install(client, signed))["Changed"]
         assert await is_under_company(client)
