@@ -32,6 +32,7 @@ log = structlog.get_logger(__name__)
 
 LookupResult = tuple[Endpoint, pb.ClusterResponse]
 NO_TOKEN = "the agent has no join token"
+_OTHER_ROOT = "if the servers' root was rotated while this machine was away, it needs a new join token"
 
 
 class JoinTokenSource:
@@ -135,6 +136,8 @@ class Recovery:
             await tasks.close()
         if leaderless or foreign:
             return leaderless, sorted(foreign, key=lambda found: found[0].address)
+        if any(isinstance(error, UntrustedServer) for error in errors):
+            raise ServersUnreachable(f"{_OTHER_ROOT}; {'; '.join(sorted(map(str, errors)))}"[:600])
         if wrong_time := next((error for error in errors if isinstance(error, CertificateTimeInvalid)), None):
             raise wrong_time
         raise ServersUnreachable("; ".join(sorted(map(str, errors)))[:600])
