@@ -69,6 +69,8 @@ def _commands(name: str, ports: Collection[int], priority: int, flags: str = "")
 
     A packet that is not tracked escapes NAT. So one for a container's published port stays on this machine,
     and is refused like any other.
+
+    While nothing listens on a port, the kernel may give it to an outgoing connection. Its answers must pass.
     """
     table = f"inet {name}"
     yield f"add table {table} {flags}"
@@ -76,10 +78,14 @@ def _commands(name: str, ports: Collection[int], priority: int, flags: str = "")
         yield f"delete table {table}"
         return
     yield f"flush table {table}"
-    for hook, its_priority in ("prerouting", _RAW), ("input", priority):
+    yield f"add set {table} dialling {{ type inet_service; flags dynamic; }}"
+    yield f"flush set {table} dialling"
+    for hook, its_priority in ("prerouting", _RAW), ("input", priority), ("output", priority):
         yield f"add chain {table} {hook} {{ type filter hook {hook} priority {its_priority}; }}"
-        yield f"add rule {table} {hook} iif lo accept"
+        yield f"add rule {table} {hook} {'oif' if hook == 'output' else 'iif'} lo accept"
+    yield f"add rule {table} input tcp dport @dialling tcp flags & (syn|ack) != syn accept"
     for port in sorted(ports):
+        yield f"add rule {table} output tcp sport {port} {_SYN} add @dialling {{ tcp sport }}"
         yield f"add rule {table} prerouting tcp dport {port} {_SYN} fib daddr type local counter notrack"
         yield f"add rule {table} input tcp dport {port} counter reject with tcp reset"
 

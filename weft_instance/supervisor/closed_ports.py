@@ -25,6 +25,7 @@ from .own_sidecar import OwnSidecar
 
 REFRESH_S = 5.0  # how soon a flushed table returns, or a change of the holder is noticed
 ID_CHARS_MAX = 200  # a table's name has at most 255
+_OPEN_FOR_SIDECAR = "the sidecar takes its plaintext calls, to apply a JWT requirement or an authoriser"
 
 log = structlog.get_logger(__name__)
 
@@ -57,6 +58,7 @@ class ClosedPorts:
         self._spared: frozenset[int] = frozenset()  # they were in use before this process, and stay open
         self._inherited: frozenset[int] = frozenset()  # an earlier process has closed them
         self._permissive: frozenset[int] | None = None  # None until the first configuration
+        self._behind_sidecar: frozenset[int] = frozenset()  # permissive, but only past the sidecar's guards
         self._applied: object = None
         self._applied_at = -math.inf
         self._closed: frozenset[int] = frozenset()
@@ -83,7 +85,9 @@ class ClosedPorts:
     async def follow(self, snapshot: Snapshot) -> None:
         """Returns once the rule fits this configuration, so that its confirmation covers the rule."""
         self._has_configuration = True
-        self._permissive = frozenset(self._permissive_in(snapshot))
+        has_guard = dict(self._permissive_in(snapshot))
+        self._permissive = frozenset(has_guard)
+        self._behind_sidecar = frozenset(filter(has_guard.get, has_guard))
         self._spared -= self._permissive  # their callers are known, and strict mode ends them
         await self._apply(is_due=False)
 
@@ -96,28 +100,31 @@ class ClosedPorts:
         """Returns the application's `addresses` that other machines reach unasked, as far as is known."""
         if self._closure is None:
             return ()
-        return tuple(address for address in addresses if port_of(address) not in self._closure.guarded)
+        guarded = self._closure.guarded - self._behind_sidecar
+        return tuple(address for address in addresses if port_of(address) not in guarded)
 
     def obstacle_to(self, addresses: Sequence[str]) -> str:
         """Returns why one of these has stayed open although Weft has to close it, or ""."""
         if self._closure is None or self._closure.ports.isdisjoint(map(port_of, addresses)):
             return ""
-        return self._closure.problem
+        is_behind_sidecar = not self._behind_sidecar.isdisjoint(map(port_of, addresses))
+        return self._closure.problem or (_OPEN_FOR_SIDECAR if is_behind_sidecar else "")
 
-    async def end(self, *, is_last: bool) -> None:
-        """`is_last`: no supervisor follows. Even then the rule stays while it guards an application."""
+    async def end(self, *, is_last: bool, has_application_ended: bool = False) -> None:
+        """`is_last`: no supervisor follows. Even then the rule stays while it may guard an application."""
         async with self._changing:
             self._has_ended = True  # a replaced sidecar still gets configurations
             may_have_rule = is_last and self._is_own and not self._is_dev
             if self._firewall or may_have_rule:
                 with contextlib.suppress(EnvironmentProblem):
-                    await asyncio.to_thread(self._end, is_last)
+                    await asyncio.to_thread(self._end, is_last, has_application_ended)
 
-    def _end(self, is_last: bool) -> None:
+    def _end(self, is_last: bool, has_application_ended: bool) -> None:
         firewall = self._own_firewall()
         if is_last:
             has_joined = self._has_configuration or bool(self._inherited)  # a failed start leaves nothing
-            kept = _listening_beyond_loopback(firewall.closed() if has_joined else ())
+            may_guard = has_joined and not has_application_ended
+            kept = _listening_beyond_loopback(firewall.closed() if may_guard else ())
             firewall.close_only(kept)
             if kept:
                 remedy = f"nft delete table inet {CLOSED_PREFIX}{self._name}"
@@ -148,14 +155,17 @@ class ClosedPorts:
         open_ports = _listening_beyond_loopback(self._private - self._inherited)
         self._spared = open_ports if is_successor else ports_in_use(open_ports)
 
-    def _permissive_in(self, snapshot: Snapshot) -> Iterator[int]:
-        """A port with a JWT requirement or an authoriser opens only while the sidecar listens there."""
+    def _permissive_in(self, snapshot: Snapshot) -> Iterator[tuple[int, bool]]:
+        """Yields each open port, and whether it has a JWT requirement or an authoriser.
+
+        Such a port opens only while the sidecar listens there.
+        """
         for port in (snapshot.inbound, *snapshot.inbound.other_ports.values()):
             if port.plaintext is None:
                 continue
-            has_guard = port.admission.jwt or port.admission.ext_authz
+            has_guard = bool(port.admission.jwt or port.admission.ext_authz)
             if not has_guard or self._has_listener(port.plaintext.port):
-                yield port.plaintext.port
+                yield port.plaintext.port, has_guard
 
     def _has_listener(self, port: int) -> bool:
         rows = self._sidecar.readiness().get(PLAINTEXT_PORTS, ())

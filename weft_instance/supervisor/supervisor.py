@@ -88,6 +88,7 @@ class InstanceSupervisor:
         self._options = settings
         self._state_dir = settings.sidecar.state_dir
         self._runner = runner
+        self._ends_with_application = runner is not None  # unless the runner is killed
         self._notify = runner.notify if runner else home.notify
         self._has_store = runner is None and home.has_store
         self._tasks = Tasks(self._fail)
@@ -474,6 +475,7 @@ class InstanceSupervisor:
     async def _serve_runner(self, runner: RunnerLink) -> None:
         await runner.serve(self._answer_runner, self._core.on_redirect)
         if self._end(partial(self._leave_instance, ORPHAN_S)):
+            self._ends_with_application = False
             log.error("`weft run` has exited; shutting down", grace_s=ORPHAN_S)
 
     async def _answer_runner(self, request: Request) -> Reply:
@@ -663,7 +665,10 @@ class InstanceSupervisor:
             await self._sockets.close(removes_files=is_owner)
         await self._drain.stop_sidecar()
         await self._sockets.close(removes_files=is_owner, leaves_stored=True)
-        await self._ports.end(is_last=self._credential is not None and is_owner)
+        await self._ports.end(
+            is_last=self._credential is not None and is_owner,
+            has_application_ended=self._ends_with_application,
+        )
         if self._credential is not None and is_owner:
             await self._credential.deregister(is_outage=self._core.is_outage)
         if self._runner and is_owner:

@@ -140,3 +140,22 @@ def test_unedited_frameworks_join_the_mesh(site):
         for name, run in runs.items():
             site.stop(name, run)
     assert tables(vm) == []
+
+
+def test_application_cannot_listen_beside_the_sidecar_that_guards_its_plaintext_port(site):
+    site.vm.run("ip addr add fd00::1/64 dev eth0 nodad")
+    guard = {"Protocol": "http", "ExtAuthz": {"Service": "policy", "Protocol": "http"}}
+    site.put(Kind="service-defaults", Name="shop", MutualTLSMode="permissive", **guard)
+    both = f"sh -c '{SERVER} --bind fd00::1 9041 & exec {SERVER} --bind 127.0.0.1 9041'"
+    said = site.vm.run(f"weft run --service shop --port 9041 --drain-timeout 0 -- {both}", check=False)
+    assert "to apply a JWT requirement or an authoriser" in said.splitlines()[-1]
+
+
+def test_no_rule_outlasts_weft_run_for_another_program(site):
+    application = f"{SERVER} --bind 127.0.0.1 9051"
+    run = site.start("first", f"run --service first --port 9051 --drain-timeout 0 -- {application}")
+    wait(lambda: site.passes("first"), "it passes")
+    site.vm.start(f"{SERVER} --bind {site.vm.address} 9051")
+    wait(lambda: status(site.vm, f"{site.vm.address}:9051") == 200, "the other program listens")
+    site.stop("first", run)
+    assert site.outside(9051) == 200

@@ -119,3 +119,12 @@ def test_port_is_in_use_only_if_another_machine_is_served_there(hosts, shell):
     stranger.start(f"while sleep 0.5; do ({knock}); done")
     assert shell("sorted(ports_in_use({80, 81, 82, 83}))") == "[80, 81]"
     assert tables(vm) == []
+
+
+def test_outgoing_connection_from_a_closed_port_gets_its_answers(hosts, shell):
+    vm, stranger, _ = hosts
+    serve(stranger, 80)
+    shell("firewall.close_only(frozenset([50051]))")
+    assert status(vm, f"--local-port 50051 {stranger.address}:80") == 200
+    assert status(stranger, f"{vm.address}:50051") == 0
+    assert shell("refused_packets()") == "{('test', 50051): 1}"
