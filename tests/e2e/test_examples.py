@@ -58,6 +58,7 @@ REFUSED = {
     "weft machine token": "has no local secret here",
     "weft acl token update ACCESSOR": "does not exist",
     "weft acl token delete --revoke-credentials ACCESSOR": "Cannot find token",
+    "weft operator retire-server-root": "pins only the old root",  # a page has made a join token
     "weft operator raft remove-peer": "was not found",
     "weft operator raft transfer-leader": "no other voter",
     "weft operator raft recover": "another Weft process",

@@ -80,6 +80,7 @@ def mesh_with(role, kind):
             else {},
         )
     east.put("sameness-group", "shops", Members=[{"Peer": "west"}])
+    east.put("service-intentions", "*", Sources=[{"Name": "it", "Action": "allow"}])  # else no peer is called
     sources = [
         {
             "Name": "web",
