@@ -50,6 +50,9 @@ def sessions(both: Differential) -> None:
 
 
 def locks(both: Differential) -> None:
+    for side in both.sides:  # sessions of earlier groups are a minute old, and any missed probe ends them
+        for session in side.ask("GET", "session/list").body:
+            side.ask("PUT", f"session/destroy/{session['ID']}")
     both.put("session/create", {"Name": "one", "TTL": "60s", "LockDelay": "0s"}, keep={"one": "ID"})
     both.put("session/create", {"Name": "two", "Behavior": "delete"}, keep={"two": "ID"})
     both.get("session/list", f"session/node/{NODE}", f"session/node/{NODE.upper()}", shape=by("Name"))
