@@ -100,7 +100,7 @@ def _check_catalog(plan: Plan, revision: Revision) -> Iterator[tuple[str, str]]:
         if revision.kind == ServiceSplitter.KIND
         else None
     )
-    if isinstance(canary, ServiceCanary) and canary.is_active:
+    if isinstance(canary, ServiceCanary) and canary.is_active and not canary.version:
         yield "", "a canary controls this splitter, and the change ends that canary"
     is_of_service = revision.kind.startswith("service-") or revision.kind in INTENTION_KINDS
     if is_of_service and not revision.before and not _is_known_service(state, revision.name):

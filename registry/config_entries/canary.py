@@ -3,18 +3,19 @@
 Only the registry writes the entry's status. It ignores the status that a client sends.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Annotated, ClassVar
 
 from weft.kernel.timestamps import rfc3339
-from weft.protocol.automatic_steps import STUCK
+from weft.protocol.automatic_steps import STUCK, step_timeout_s
 from weft.protocol.findings import COUNT_MAX, Finding
 
 from . import checks
 from .affects import NO_PROXY
 from .entry import Entry
 from .fields import (
+    ITEMS_MAX,
     duration,
     flag,
     integer,
@@ -40,10 +41,12 @@ REASON_CHARS_MAX = 512
 HISTORY_MAX = 64  # the newest events are kept; enough for two per step
 FINDINGS_MAX = 8  # of one event
 INDEX_MAX = 2**63 - 1
-PATIENCE_INTERVALS = 10
 MIN_REQUESTS = 100  # with fewer, a single failure would exceed an error limit of 1 %
 ERROR_PERCENT = 1.0
 """The default error limit of a canary with NoCompare."""
+
+VERSION_KEY = "version"  # in an instance's metadata
+NO_VERSION = "(none)"
 
 CONDITIONS_MAX = 8
 RUNNING = "running"
@@ -124,6 +127,11 @@ class CanaryStatus:
     baseline: tuple[CanaryBaseline, ...] = objects(
         "Baseline", CanaryBaseline, "The old version's last window, for the next leader."
     )
+    losers: tuple[str, ...] = texts(
+        "Losers",
+        f"The versions that get calls only if no other can serve. `{NO_VERSION}` stands for no version.",
+    )
+    past_losers: tuple[str, ...] = texts("PastLosers", "The losers at the start, which a rollback keeps.")
 
 
 def _is_in_hundredths(value: float) -> bool:
@@ -132,18 +140,23 @@ def _is_in_hundredths(value: float) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceCanary(Entry):
-    """Shifts a service's traffic to one of its subsets in steps. The leader rolls the traffic back if the
-    subset fails. Writing the entry starts the canary; see docs/guides/canaries.md."""
+    """Shifts a service's traffic to a new version in steps. The leader rolls the traffic back if that
+    version fails. Writing the entry starts the canary; see docs/guides/canaries.md."""
 
     KIND: ClassVar[str] = "service-canary"
     IS_OF_SERVICE: ClassVar[bool] = True
     IS_TASK: ClassVar[bool] = True
 
-    subset: Annotated[str, NO_PROXY] = text("ServiceSubset", "The new version.", check=checks.subset_name)
+    version: Annotated[str, NO_PROXY] = text(
+        "Version", "The new instances have this `version` in their metadata."
+    )
+    subset: Annotated[str, NO_PROXY] = text(
+        "ServiceSubset", "In place of Version: the subset of the new instances.", check=checks.subset_name
+    )
     stable: Annotated[str, NO_PROXY] = text(
         "StableSubset",
-        "The current version. Defaults to the subset that the splitter sends calls to, else the "
-        "resolver's DefaultSubset.",
+        "With ServiceSubset: the current one. Defaults to the subset that the splitter sends calls to, "
+        "else the resolver's DefaultSubset.",
         check=checks.subset_name,
     )
     steps: Annotated[tuple[float, ...], NO_PROXY] = numbers(
@@ -187,8 +200,14 @@ class ServiceCanary(Entry):
     )
 
     def validate(self, path: str) -> None:
-        refuse_unless(self.subset, path, "ServiceSubset", "is missing: name the new version's subset")
-        refuse_unless(self.subset != self.stable, path, "StableSubset", "must not equal ServiceSubset")
+        if self.version:
+            refuse_unless(
+                not (self.subset or self.stable), path, "Version", "cannot be combined with subsets"
+            )
+            refuse_unless(self.steps[-1:] in ((), (100,)), path, "Steps", "must end with 100 for a Version")
+        else:
+            refuse_unless(self.subset, path, "ServiceSubset", "is missing: give it, or a Version")
+            refuse_unless(self.subset != self.stable, path, "StableSubset", "must not equal ServiceSubset")
         refuse_unless(self.steps, path, "Steps", "is missing: give percentages such as [1, 5, 25, 50, 100]")
         refuse_unless(len(self.steps) <= STEPS_MAX, path, "Steps", f"has over {STEPS_MAX} items")
         rising = all(low < high for low, high in zip((0.0, *self.steps), self.steps, strict=False))
@@ -204,8 +223,25 @@ class ServiceCanary(Entry):
 
     @property
     def step_timeout_ms(self) -> int:
-        """The time limit of one rollout step, in ms. At least two intervals, as a new leader starts over."""
-        return max(self.patience_ms or PATIENCE_INTERVALS * self.interval_ms, 2 * self.interval_ms)
+        """The time limit of one rollout step, in ms."""
+        is_deploy = bool(self.version) and not self.state.step
+        return round(
+            1000 * step_timeout_s(self.interval_ms / 1000, self.patience_ms / 1000, is_deploy=is_deploy)
+        )
+
+    @property
+    def candidate(self) -> str:
+        """The new version, as users name it."""
+        return self.version or self.subset
+
+    @property
+    def losers(self) -> tuple[str, ...]:
+        """A canary that runs gives its own version another chance."""
+        return tuple(lost for lost in self.state.losers if not (self.is_active and lost == self.version))
+
+    @property
+    def steers_versions(self) -> bool:
+        return bool(self.version and (self.is_active or self.losers))
 
     @property
     def state(self) -> CanaryStatus:
@@ -231,6 +267,10 @@ def with_initial_status(
     before = to_document(splitter) if splitter else {}
     status = CanaryStatus(phase=RUNNING, before=before, splitter_index=splitter_index)
     return with_event(replace(canary, status=status), now_ms, "start", "started")
+
+
+def with_losers(canary: ServiceCanary, losers: Iterable[str]) -> ServiceCanary:
+    return replace(canary, status=replace(canary.state, losers=tuple(sorted({*losers}))[:ITEMS_MAX]))
 
 
 def with_event(

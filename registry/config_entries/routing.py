@@ -253,6 +253,11 @@ class Subset:
     )
     only_passing: bool = flag("OnlyPassing", "Also excludes instances with a warning.")
 
+    @property
+    def expression(self) -> str:
+        """All that selects the instances, as a filter. For display, and to notice a change."""
+        return self.filter
+
     def validate(self, path: str) -> None:
         try:
             compile_filter(self.filter, HEALTH_ENTRY)

@@ -2,12 +2,14 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import NamedTuple
 
 from weft.protocol.instance_names import ONE_INSTANCE
 
+from ..config_entries.canary import VERSION_KEY
 from ..config_entries.matching import HashPolicy
-from ..config_entries.routing import ServiceResolver, ServiceRoute, ServiceSplit
+from ..config_entries.routing import ServiceResolver, ServiceRoute, ServiceSplit, ServiceSplitter, Subset
 
 CONNECT_TIMEOUT_MS = 5_000  # Consul's default
 EntryKey = tuple[str, str]  # a config entry's kind and name
@@ -62,6 +64,7 @@ class SplitterNode:
     shares: tuple[ChainSplit, ...]
     sticky: tuple[HashPolicy, ...]
     service: str
+    kind: str = ServiceSplitter.KIND  # of the entry that has the weights
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,12 +86,42 @@ class ResolverNode:
 Node = RouterNode | SplitterNode | ResolverNode
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Versions(Subset):
+    """Those instances of a subset that have one of `versions`, or with `excludes`, none of them."""
+
+    versions: tuple[str, ...]
+    excludes: bool
+
+    def has(self, version: str) -> bool:
+        return (version in self.versions) != self.excludes
+
+    @property
+    def expression(self) -> str:
+        joint, operator = (" and ", "!=") if self.excludes else (" or ", "==")
+        own = joint.join(f'Service.Meta.{VERSION_KEY} {operator} "{version}"' for version in self.versions)
+        return f"({self.filter}) and ({own})" if self.filter else own
+
+
+class Side(Enum):
+    """The part of its service that a target has in a canary of a version."""
+
+    STABLE = auto()
+    NEW = auto()
+    LOST = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A target, with the service-resolver config entry that defines its subset and settings, if any."""
+    """A target, with the service-resolver config entry that defines its subset and settings, if any.
+
+    If a canary of a version has made it, `versions` replaces that subset.
+    """
 
     leg: TargetRef
     entry: ServiceResolver | None
+    versions: Versions | None = None
+    side: Side | None = None
 
     @property
     def connect_timeout_ms(self) -> int:

@@ -1,10 +1,12 @@
 """Compiles config entries into a chain."""
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import cast
 
 from weft.protocol.instance_names import ONE_INSTANCE
 
+from ..config_entries.canary import ServiceCanary
 from ..config_entries.entry import Entry
 from ..config_entries.routing import (
     NEAREST_FIRST,
@@ -31,6 +33,7 @@ from .chain import (
     TargetRef,
     escape_dots,
 )
+from .version_targets import default_leg, divide
 
 Lookup = Callable[[str, str], Entry | None]
 """Looks up a config entry by kind and name."""
@@ -40,12 +43,24 @@ DEPTH_MAX = 32  # the most nested splitters or consecutive redirects; bounds the
 
 
 def compile_chain(
-    service: str, datacenter: str, lookup: Lookup, *, protocol: str = "", groups: Sequence[SamenessGroup] = ()
+    service: str,
+    datacenter: str,
+    lookup: Lookup,
+    *,
+    protocol: str = "",
+    groups: Sequence[SamenessGroup] = (),
+    with_canaries: bool = True,
 ) -> Chain:
     """Builds the service's discovery chain. Raises ImpossibleChain (in Consul's words) on a conflict.
     `protocol` overrides the configured protocol. `groups` lists all sameness groups. A group never causes
-    ImpossibleChain, and is not recorded in `Chain.reads`."""
-    return _Compiler(service, datacenter, lookup, protocol, groups).compile()
+    ImpossibleChain, and is not recorded in `Chain.reads`. Nor does a canary cause it."""
+
+    def users_entries(kind: str, name: str) -> Entry | None:
+        return None if kind == ServiceCanary.KIND else lookup(kind, name)
+
+    return _Compiler(
+        service, datacenter, lookup if with_canaries else users_entries, protocol, groups
+    ).compile()
 
 
 def peer_chain(service: str, peer: str, datacenter: str, protocol: str = "") -> Chain:
@@ -192,9 +207,7 @@ class _Compiler:
         return self._add_splitter(split.service, split.subset, split.peer)
 
     def _add_target(self, leg: TargetRef) -> str:
-        leg, entry = self._follow_redirects(leg)
-        self._targets[leg.id] = Target(leg, entry)
-        return leg.id
+        return self._add_versions(*self._follow_redirects(leg))[0]
 
     def _enter_splitter(self, node: str) -> None:
         if len(self._path) >= DEPTH_MAX:
@@ -209,6 +222,8 @@ class _Compiler:
 
     def _add_resolver(self, leg: TargetRef) -> str:
         leg, entry = self._follow_redirects(leg)
+        if canary := self._steering_canary(leg):
+            return self._add_canary(canary, leg, entry)
         node_id = f"resolver:{leg.id}"
         if node_id not in self._nodes:
             self._targets[leg.id] = Target(leg, entry)
@@ -244,6 +259,53 @@ class _Compiler:
             raise error(f'service "{leg.service}" does not have a subset named "{leg.subset}"')
         return leg, entry
 
+    # Canaries of a version
+
+    def _steering_canary(self, leg: TargetRef) -> ServiceCanary | None:
+        is_ours = not leg.peer and leg.datacenter == self._datacenter
+        canary = self._find_entry(ServiceCanary, leg.service) if is_ours else None
+        return canary if canary and canary.steers_versions else None
+
+    def _add_versions(self, leg: TargetRef, entry: ServiceResolver | None) -> list[str]:
+        """Adds the targets that hold the leg's instances. Returns their ids, the best first."""
+        targets = [Target(leg, entry)]
+        if canary := self._steering_canary(leg):
+            stable, new, lost = divide(canary, leg, entry)
+            targets = [stable, *([new] if canary.is_active else ()), *([lost] if canary.losers else ())]
+        self._targets.update((target.leg.id, target) for target in targets)
+        return [target.leg.id for target in targets]
+
+    def _add_canary(self, canary: ServiceCanary, leg: TargetRef, entry: ServiceResolver | None) -> str:
+        """Builds the nodes that take the place of the leg's resolver node. Returns the id of the first."""
+        stable, *others = self._add_versions(leg, entry)
+        plain = self._with_failover(leg, entry)
+
+        def add_resolver(target: str, *failover: str) -> str:
+            ids = tuple(other for other in dict.fromkeys(failover) if other != target)
+            self._nodes[f"resolver:{target}"] = replace(plain, leg=self._targets[target].leg, failover=ids)
+            return f"resolver:{target}"
+
+        if leg != default_leg(leg.service, self._datacenter, entry):
+            # A route may name the subset for the sake of a version that is held back.
+            return add_resolver(stable, *others, *plain.failover)
+        to_stable = add_resolver(stable, *plain.failover, *others)
+        is_tcp = (self._override or self._protocols[leg.service]) == TCP
+        if not (canary.is_active and canary.weight) or is_tcp:
+            return to_stable
+        new = self._targets[others[0]].leg
+        to_new = add_resolver(new.id, stable, *plain.failover, *others)
+        old_split = ServiceSplit(
+            weight=round(100 - canary.weight, 2), subset=self._targets[stable].leg.subset
+        )
+        shares = (
+            ChainSplit(old_split, to_stable),
+            ChainSplit(ServiceSplit(weight=canary.weight, subset=new.subset), to_new),
+        )
+        self._nodes[f"splitter:{new.id}"] = SplitterNode(
+            new.id, shares, canary.sticky, leg.service, canary.KIND
+        )
+        return f"splitter:{new.id}"
+
     # Fail-over
 
     def _with_failover(self, leg: TargetRef, entry: ServiceResolver | None) -> ResolverNode:
@@ -276,10 +338,14 @@ class _Compiler:
 
     def _add_failover_targets(self, leg: TargetRef, failover: Failover) -> list[str]:
         ids = []
+        held_back = list[str]()
         for service, subset, datacenter, peer in failover.expand_targets(leg.service, leg.datacenter):
             target_subset = leg.subset if service == leg.service and not subset else subset
-            ids.append(self._add_target(TargetRef(service, target_subset, datacenter, peer)))
-        return ids
+            found = self._follow_redirects(TargetRef(service, target_subset, datacenter, peer))
+            best, *others = self._add_versions(*found)
+            ids.append(best)
+            held_back += others
+        return ids + held_back
 
     def _add_group_targets(
         self, leg: TargetRef, entry: ServiceResolver | None, failover: Failover
@@ -297,8 +363,8 @@ class _Compiler:
             # This resolver's Redirect is not followed, because it could form a cycle.
             own = self._find_entry(ServiceResolver, service)
             local = TargetRef(service, own.default_subset if own else "", self._datacenter)
-            self._targets[local.id] = Target(local, own)
-            ids.insert(0, local.id)
+            best, *held_back = self._add_versions(local, own)
+            ids = [best, *ids, *held_back]
         return ids
 
 

@@ -5,7 +5,7 @@ from weft.answers import config as answers
 from weft.kernel.durations import format_duration
 
 from ..config_entries.api_rules import to_client_json
-from ..config_entries.routing import NEAREST_FIRST
+from ..config_entries.routing import NEAREST_FIRST, Subset
 from ..config_entries.schema import to_document
 from .chain import Chain, Node, RouterNode, SplitterNode, Target
 
@@ -71,6 +71,8 @@ def _target_json(target: Target, trust_domain: str, override_ms: int) -> answers
     leg = target.leg
     entry = target.entry
     subset = entry.subsets.get(leg.subset) if entry else None
+    if target.versions:
+        subset = Subset(filter=target.versions.expression, only_passing=target.versions.only_passing)
     prefix = f"{leg.subset}." if leg.subset else ""
     sni = f"{prefix}{leg.service}.default.{leg.datacenter}.internal.{trust_domain}"
     if leg.peer:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 
+from ..config_entries.canary import ServiceCanary
 from ..config_entries.entry import Entry
 from ..config_entries.routing import ServiceResolver, ServiceRouter, ServiceSplitter
 from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults
@@ -21,7 +22,7 @@ def check_chains(kind: str, name: str, datacenter: str, lookup: Lookup, routing:
 
 
 def affected_services(changed: Iterable[EntryKey], routing: Iterable[Entry]) -> list[str]:
-    keys = [(kind, name) for kind, name in changed if kind in KINDS]
+    keys = [(kind, name) for kind, name in changed if kind in (*KINDS, ServiceCanary.KIND)]
     entries = list(routing) if keys else []
     names = {name for kind, name in keys if kind != ProxyDefaults.KIND}
     if any(kind == ProxyDefaults.KIND for kind, _ in keys):

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 
 from ..catalog.cross_table.canaries import splitter_and_resolver
 from ..catalog.health import ServiceEntry
-from ..catalog.render import entry_filter
 from ..catalog.state import State
 from ..catalog.tables.change_watches import RUNNING_WATCHES
 from ..catalog.tables.config_entries import CONFIG_ENTRIES
@@ -15,6 +14,8 @@ from ..config_entries.canary_splitter import stable_split
 from ..config_entries.routing import Subset
 from ..config_entries.stop_conditions import parse
 from ..discovery_chain.chain import TargetRef
+from ..discovery_chain.version_targets import default_leg, divide
+from ..mesh.endpoints import subset_filter
 
 FAST_REPORTING_MAX = 50  # a watch of more services leaves the report interval as it is, to spare the servers
 
@@ -28,7 +29,7 @@ class Version:
     target: str
 
     def matches(self, state: State, entry: ServiceEntry) -> bool:
-        return self.subset is not None and entry_filter(state, self.subset.filter)(entry)
+        return self.subset is not None and subset_filter(state, self.subset)(entry)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +73,14 @@ def find_monitored(state: State) -> Monitored:
 
 def canary_versions(state: State, canary: ServiceCanary) -> tuple[Version, Version]:
     """Returns (new version, old version)."""
-    old = stable_split(canary, splitter_and_resolver(state, canary.name)[0])
+    splitter, resolver = splitter_and_resolver(state, canary.name)
+    if canary.version:
+        stable, candidate, _ = divide(canary, default_leg(canary.name, state.datacenter, resolver), resolver)
+        return (
+            Version(canary.name, candidate.versions, candidate.leg.id),
+            Version(canary.name, stable.versions, stable.leg.id),
+        )
+    old = stable_split(canary, splitter)
     new = _version(state, canary.name, canary.subset)
     return new, _version(state, old.service or canary.name, old.subset)
 

@@ -146,7 +146,7 @@ class RouteCheck:
         if peer:
             return peer_chain(name, peer, datacenter)
         try:
-            return compile_chain(name, datacenter, partial(get_config, self._state))
+            return compile_chain(name, datacenter, partial(get_config, self._state), with_canaries=False)
         except ImpossibleChain:
             return None
 

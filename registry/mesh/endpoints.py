@@ -15,8 +15,9 @@ from ..catalog.rules import host_in
 from ..catalog.state import State
 from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, checks_of, is_maintenance, worst_status
 from ..catalog.tables.services import SERVICES, SERVICES_BY_CONNECT, Service
+from ..catalog.versions import version_of_endpoint
 from ..config_entries.routing import Subset
-from ..discovery_chain.chain import Target
+from ..discovery_chain.chain import Target, Versions
 from .absence import is_due_to_absence
 
 ALL_INSTANCES = Subset()
@@ -31,6 +32,8 @@ class OneInstance(Subset):
 
 
 def subset_of(target: Target) -> Subset:
+    if target.versions:
+        return target.versions
     if target.leg.instance_id:
         return OneInstance(id=target.leg.instance_id)
     return target.entry.subsets[target.leg.subset] if target.entry and target.leg.subset else ALL_INSTANCES
@@ -47,14 +50,14 @@ def endpoints(state: State, service: str, subset: Subset = ALL_INSTANCES) -> pb.
 
 def has_instance(state: State, service: str, subset: Subset = ALL_INSTANCES) -> bool:
     """Whether the subset has an instance in the mesh, healthy or not."""
-    if not subset.filter.strip():
+    if not subset.expression.strip():
         return any(True for _ in state[SERVICES_BY_CONNECT].prefix((service,)))
-    return any(map(_subset_filter(state, subset), read_connect_nodes(state, service).rows))
+    return any(map(subset_filter(state, subset), read_connect_nodes(state, service).rows))
 
 
 def port_names(state: State, service: str, subset: Subset) -> set[str]:
     """The named ports of the subset's instances, healthy or not."""
-    rows = filter(_subset_filter(state, subset), read_connect_nodes(state, service).rows)
+    rows = filter(subset_filter(state, subset), read_connect_nodes(state, service).rows)
     return {name for row in rows for name in _build_endpoint(_with_application(state, row), False).ports}
 
 
@@ -65,7 +68,7 @@ def has_sidecars(state: State, service: str) -> bool:
 def build_endpoints(
     state: State, entries: Iterable[ServiceEntry], subset: Subset = ALL_INSTANCES
 ) -> pb.Endpoints:
-    matching = filter(_subset_filter(state, subset), entries)
+    matching = filter(subset_filter(state, subset), entries)
     instances = (_with_application(state, entry) for entry in matching)
     if isinstance(subset, OneInstance):
         named = list(instances)
@@ -138,7 +141,7 @@ def endpoint_health(state: State, service: str, subset: Subset = ALL_INSTANCES) 
 def health_of_entries(
     state: State, entries: Iterable[ServiceEntry], subset: Subset = ALL_INSTANCES
 ) -> list[EndpointHealth]:
-    keeps = _subset_filter(state, subset)
+    keeps = subset_filter(state, subset)
     instances = (_with_application(state, entry) for entry in entries)
     if isinstance(subset, OneInstance):
         named = [instance for instance in instances if keeps(instance.entry)]
@@ -158,7 +161,7 @@ def _instance_health(instance: _Instance, subset: Subset, is_kept: bool) -> Endp
         record = (
             f"its sidecar's record, {instance.entry.service.id}" if instance.entry.service.proxy else "it"
         )
-        out = f"the subset's filter excludes {record}: {subset.filter}"
+        out = f"the subset's filter excludes {record}: {subset.expression}"
     status = worst_status(instance.checks)
     node = instance.entry.node.name
     address = join_host_port(endpoint.address, endpoint.port)
@@ -173,12 +176,13 @@ def _unhealthy_reason(checks: tuple[Check, ...], only_passing: bool) -> str:
     return named or "its weight is 0 for its current health status"
 
 
-def _subset_filter(state: State, subset: Subset) -> Callable[[ServiceEntry], bool]:
+def subset_filter(state: State, subset: Subset) -> Callable[[ServiceEntry], bool]:
     if isinstance(subset, OneInstance):
         return lambda entry: entry.service.application_id == subset.id
-    if not subset.filter.strip():
-        return lambda entry: True
-    return entry_filter(state, subset.filter)
+    matches = entry_filter(state, subset.filter) if subset.filter.strip() else lambda _entry: True
+    if isinstance(subset, Versions):
+        return lambda entry: subset.has(version_of_endpoint(state, entry.service)) and matches(entry)
+    return matches
 
 
 def _build_endpoint(instance: _Instance, only_passing: bool) -> pb.Endpoint:

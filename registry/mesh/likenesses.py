@@ -14,7 +14,7 @@ _RowsByPort = defaultdict[tuple[str, str, int], list[Service]]  # by node, addre
 
 
 def filter_digest_of(subset: Subset) -> int:
-    return zlib.crc32(subset.filter.encode())
+    return zlib.crc32(subset.expression.encode())
 
 
 def with_likenesses(

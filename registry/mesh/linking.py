@@ -5,6 +5,7 @@ If our route sends every request to a peer's service, the peer's routes replace 
 routes' conditions cannot be combined.
 """
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, replace
@@ -17,7 +18,7 @@ from weft.proxy_rules.budget import PROXY_BUDGET, Cost, check_cost, cost_of
 from weft.proxy_rules.routes import ALL, SPLITS_MAX
 from weft.proxy_rules.values import Unusable
 
-from ..discovery_chain.chain import Chain, ResolverNode, Target, TargetRef
+from ..discovery_chain.chain import Chain, ResolverNode, Side, Target, TargetRef
 from .imports import Import
 from .matching import PROTOCOLS
 from .peer_denials import UNRESTRICTED, Barred, PeerAccess
@@ -202,7 +203,7 @@ class _Linker:
         """Returns the fail-over target ids, including the fail-overs of imported targets.
         The list must be flat, because a sidecar does not follow the fail-overs of a fail-over target."""
         ids: list[str] = []
-        keys = sorted(node.failover, key=self._round_trip_ms) if node.nearest_first else node.failover
+        keys = sorted(node.failover, key=self._distance) if node.nearest_first else node.failover
         for key in keys:
             if not self._is_usable(node.leg.id, key):
                 continue
@@ -222,8 +223,12 @@ class _Linker:
         unique = list(dict.fromkeys(ids))
         return unique[:JOINED_FAILOVER_MAX] if self._all_imports else unique
 
-    def _round_trip_ms(self, key: str) -> int:
-        peer = self._peers.get(self._chain.targets[key].leg.peer)
+    def _distance(self, key: str) -> float:
+        """The round trip in ms. Versions that a canary holds back come last, however near they are."""
+        target = self._chain.targets[key]
+        if target.side in (Side.NEW, Side.LOST):
+            return math.inf
+        peer = self._peers.get(target.leg.peer)
         return peer.peering.round_trip_ms if peer else -1
 
     def _reachable_targets(

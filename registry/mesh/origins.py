@@ -9,8 +9,9 @@ from ..catalog.state import State
 from ..catalog.tables.config_entries import get_config
 from ..catalog.tables.experiments import running_experiments
 from ..catalog.tables.services import Proxy
+from ..config_entries.canary import ServiceCanary
 from ..config_entries.inbound import ServiceFaults, ServiceRateLimits
-from ..config_entries.routing import ServiceResolver, ServiceRouter, ServiceSplitter
+from ..config_entries.routing import ServiceResolver, ServiceRouter
 from ..config_entries.sameness import SamenessGroup
 from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults
 from ..discovery_chain.chain import Chain, ResolverNode, RouterNode, SplitterNode, Target
@@ -80,7 +81,7 @@ def _splitter_origins(chain: Chain, start: str) -> Iterator[str]:
         node = chain.nodes[name := waiting.pop()]
         if isinstance(node, SplitterNode) and name not in seen:
             seen.add(name)
-            yield f"{ServiceSplitter.KIND}/{node.name.partition('.')[0].replace('%2E', '.')}"
+            yield f"{node.kind}/{node.name.partition('.')[0].replace('%2E', '.')}"
             waiting += (share.next for share in reversed(node.shares))
 
 
@@ -90,10 +91,12 @@ def _resolver_origins(chain: Chain, target: Target) -> Iterator[str]:
     node = chain.nodes.get(f"resolver:{leg.id}")
     if isinstance(node, ResolverNode) and node.group:
         yield f"{SamenessGroup.KIND}/{node.group}"
+    if target.side:
+        yield f"{ServiceCanary.KIND}/{leg.service}"
     if entry is None:
         return
     where = f"{entry.kind}/{entry.name}"
-    if leg.subset:
+    if leg.subset in entry.subsets:
         yield f"{where} Subsets[{leg.subset}]"
     if entry.balancer:
         yield f"{where} LoadBalancer"

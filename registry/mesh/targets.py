@@ -13,7 +13,7 @@ from ..config_entries.routing import (
     ServiceResolver,
 )
 from ..config_entries.service_defaults import Limits, PassiveHealthCheck, ProxyDefaults, UpstreamConfig
-from ..discovery_chain.chain import CONNECT_TIMEOUT_MS, Chain, ResolverNode, Target
+from ..discovery_chain.chain import CONNECT_TIMEOUT_MS, Chain, ResolverNode, Side, Target
 from .matching import hash_policy_to_pb, health_check_to_pb
 
 _BALANCE = {
@@ -21,6 +21,7 @@ _BALANCE = {
     **{name: pb.Target.Balance.Value(f"BALANCE_{name.upper()}") for name in POLICIES},
 }
 EJECTION_MAX_MS = 300_000
+_NO_EJECTION = PassiveHealthCheck(enforcing_5xx=0)
 
 
 def compile_target(
@@ -37,6 +38,8 @@ def compile_target(
     limits = config.limits or Limits()
     node = chain.nodes.get(f"resolver:{leg.id}")
     passive = config.passive or PassiveHealthCheck()
+    if target.side is Side.NEW:  # an ejection would send its calls to the old version, and hide its failures
+        passive = _NO_EJECTION
     return pb.Target(
         id=leg.id,
         service=leg.service,

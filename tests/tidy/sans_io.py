@@ -11,6 +11,7 @@ SANS_IO = (
     "registry.audit.settings",
     "registry.audit.subjects",
     "registry.audit.verify",
+    "registry.rollouts.canary.losers",
     "registry.rollouts.canary.past",
     "registry.rollouts.canary.decide",
     "registry.rollouts.canary.transition",

@@ -394,13 +394,15 @@ class CanaryStatus(TypedDict, total=False):
     Phase: str
     Step: int
     History: list[CanaryEvent]
+    Losers: list[str]
 
 
 class CanaryEntry(TypedDict):
     """What the command line reads of a service-canary. An entry omits its empty fields."""
 
     Name: str
-    ServiceSubset: str
+    Version: NotRequired[str]
+    ServiceSubset: NotRequired[str]
     Steps: list[float]
     Sticky: NotRequired[list[Json]]
     Status: NotRequired[CanaryStatus]

@@ -13,6 +13,7 @@ from weft.answers.traffic import CanaryEntry, CanaryEvent, Graph, ListedCanary
 from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.durations import format_duration, parse_duration_s
 from weft.kernel.errors import Unavailable, WeftError
+from weft.protocol.automatic_steps import PATIENCE_INTERVALS, step_timeout_s
 
 from ..client import name_completion
 from ..client.api_options import api_options
@@ -20,7 +21,7 @@ from ..client.conditional import if_unchanged, repeat_if_changed
 from ..client.suggestions import LOOKUP_TIMEOUT_S, warn_unknown_services
 from ..options.aliases import command_alias, flag_alias
 from ..options.basic import GroupedCommand, percent
-from ..views.automatic_steps import is_stuck
+from ..views.automatic_steps import candidate_of, is_stuck
 from ..views.output import say, show, show_json, show_result, takes_format, warn_if_acl_filtered
 from .chaos import note_blind_conditions, services_in_conditions
 
@@ -36,11 +37,10 @@ COLUMNS = ("Service", "To", "Phase", "Weight", "Step", "Requests", "Errors", "p9
 def command() -> None:
     """Shift a service's traffic to a new version in steps. Roll back if that version fails.
 
-    The new version is a subset of the service (see the config entry service-resolver). The registry's leader
-    adjusts the service-splitter's weights based on the sidecars' metrics. See docs/guides/canaries.md.
+    The registry's leader moves the calls, and judges by the sidecars' metrics. See docs/guides/canaries.md.
 
     \b
-    weft canary start orders --to v2
+    weft canary start orders --version 1.4.2
     weft canary status orders --watch
     weft canary rollback orders
     """
@@ -69,13 +69,25 @@ def _parse_sticky(_context: click.Context, option: click.Parameter, value: str |
 
 @command.command(cls=GroupedCommand)
 @click.argument("service", shell_complete=name_completion.complete_services)
-@click.option("--to", "subset", required=True, metavar="SUBSET", help="The new version.")
+@click.option(
+    "--version",
+    default="",
+    metavar="VERSION",
+    help="The new instances have this `version` in their metadata. They need not exist yet.",
+)
+@click.option(
+    "--to",
+    "subset",
+    default="",
+    metavar="SUBSET",
+    help="In place of --version: a subset of the service-resolver. The canary then edits the splitter.",
+)
 @click.option(
     "--from",
     "stable",
     default="",
     metavar="SUBSET",
-    help="The current version.  [default: taken from the splitter, or the resolver's DefaultSubset]",
+    help="With --to: the current subset.  [default: from the splitter, or the resolver's DefaultSubset]",
 )
 @click.option(
     "--steps",
@@ -152,6 +164,7 @@ def start(
     api: ApiClient,
     form: str,
     service: str,
+    version: str,
     subset: str,
     stable: str,
     steps: list[float],
@@ -176,12 +189,14 @@ def start(
     step does not pass in time, as when calls hang or no instance is healthy.
 
     To change the limits of a running canary, run this command again with all its options. An omitted
-    option returns to its default. The subsets and the steps cannot change.
+    option returns to its default. The versions and the steps cannot change.
     """
+    if bool(version) == bool(subset):
+        raise click.UsageError("give either --version or --to")
     entry: Json = {
         "Kind": KIND,
         "Name": service,
-        "ServiceSubset": subset,
+        **({"Version": version} if version else {"ServiceSubset": subset}),
         "StableSubset": stable,
         "Steps": steps,
         "Interval": interval,
@@ -198,12 +213,16 @@ def start(
     old = _active_canary(api, service)
     _call_api(service, lambda: api.call("PUT", "/v1/config", {}, entry))
     shares = ", ".join(f"{step:g} %" for step in steps)
-    text = f"Started a canary of {service}. {subset} gets these shares of the calls in turn: {shares}."
+    candidate = version or subset
+    text = f"Started a canary of {service}. {candidate} gets these shares of the calls in turn: {shares}."
+    if version:
+        wait_s = step_timeout_s(parse_duration_s(interval), parse_duration_s(patience or "0"), is_deploy=True)
+        text += f" It waits up to {format_duration(wait_s)} for a healthy instance of {version}."
     if old and (new := _active_canary(api, service)):
         text = f"Updated the {new['Status']['Phase']} canary of {service}. {_describe_changes(old, new)}"
     if not (watch and form == "json"):
         show_result(form, entry, text)
-    if sticky != (old.get("Sticky", []) if old else []):
+    if subset and sticky != (old.get("Sticky", []) if old else []):
         _warn_of_unused_sticky(api, service, sticky)
     _warn_if_permissive(api, service)
     note_blind_conditions(api, service, conditions, "the canary goes on without it")
@@ -295,8 +314,8 @@ def low_traffic_note(
     if step == steps[0]:
         return f"{note}; --patience must allow it"
     later = f"{format_duration(round(needed_s))} at {step:g} %"
-    # The leader skips a step that needs over half of the patience, which defaults to 10 intervals.
-    patience_s = parse_duration_s(patience or "0") or 10 * parse_duration_s(interval)
+    # The leader skips a step that needs over half of the patience.
+    patience_s = parse_duration_s(patience or "0") or PATIENCE_INTERVALS * parse_duration_s(interval)
     skipped = f"; the {steps[0]:g} % step will advance early" if first_s > patience_s / 2 else ""
     return f"{note} and {later}{skipped}"
 
@@ -329,6 +348,8 @@ def status(api: ApiClient, form: str, service: str, watch: bool) -> None:
     rows = _fetch_canaries(api, service)
     show(form, rows, COLUMNS, [_status_row(row) for row in rows], "no canaries")
     if service and form == "text":
+        if losers := rows[0].get("Status", {}).get("Losers"):
+            say("", f"These versions get calls only if no other can serve: {', '.join(losers)}")
         say("")
         show(
             form,
@@ -362,7 +383,7 @@ def _status_row(row: ListedCanary) -> tuple[str, ...]:
     reason = next((event.get("Reason") for event in _history(row)[-1:]), None)
     return (
         row["Name"],
-        row["ServiceSubset"],
+        candidate_of(row),
         state.get("Phase", ""),
         "-" if state.get("Phase") == "ended" else f"{row['Weight']:g} %",  # a user has set the weights
         f"{state.get('Step', 0)}/{len(row['Steps'])}",
@@ -436,7 +457,7 @@ def _log_progress(rows: Iterator[ListedCanary], *, err: bool) -> ListedCanary:
 @click.argument("service", shell_complete=name_completion.complete_services)
 @click.option("--reason", default="", metavar="TEXT", help="A note for the canary's history.")
 @click.option(
-    "--only", default="", metavar="SUBSET", help="Do nothing unless the last canary was for this version."
+    "--only", default="", metavar="VERSION", help="Do nothing unless the last canary was for this version."
 )
 @click.option("--force", is_flag=True, help="Roll back even if the old version is not known to serve.")
 @api_options
@@ -456,7 +477,7 @@ def _roll_back(api: ApiClient, form: str, service: str, only: str, body: Mapping
     if only:
         if not rows and (hidden := api.acl_filter_hint(is_empty=True)):
             raise click.ClickException(f"no canary of {service} is visible: {hidden}")
-        if not rows or rows[0]["ServiceSubset"] != only:
+        if not rows or candidate_of(rows[0]) != only:
             show_result(form, {}, f"Nothing to roll back: {service} has no canary of {only}")
             return
     query = if_unchanged(rows[0]) if rows else {}
@@ -464,7 +485,8 @@ def _roll_back(api: ApiClient, form: str, service: str, only: str, body: Mapping
     done = f"Rolled back the canary of {service}"
     if rows and (phase := rows[0].get("Status", {}).get("Phase")) in ("rolled-back", "aborted"):
         done = f"The canary of {service} was already {phase.replace('-', ' ')}"
-    show_result(form, entry, f"{done}. It sends no calls to {entry['ServiceSubset']}.")
+    unless = ", unless nothing else can serve" if "Version" in entry else ""
+    show_result(form, entry, f"{done}. It sends no calls to {candidate_of(entry)}{unless}.")
 
 
 def _add_subcommand(verb: str, done: str, help_text: str) -> None:
@@ -480,11 +502,11 @@ def _add_subcommand(verb: str, done: str, help_text: str) -> None:
             service, lambda: api.call("PUT", f"/v1/mesh/canary/{verb}/{service}", {}, body)
         )
         weight = entry["Status"]["History"][-1].get("Weight", 0)
-        share = f"{entry['ServiceSubset']} gets {weight:g} % of the calls"
+        share = f"{candidate_of(entry)} gets {weight:g} % of the calls"
         show_result(form, entry, f"{done.capitalize()} the canary of {service}. {share}.")
 
 
-_add_subcommand("abort", "aborted", "Stop the canary of SERVICE and restore the original splitter.")
+_add_subcommand("abort", "aborted", "Stop the canary of SERVICE, and return all calls to the old version.")
 command_alias(command, "stop")(command.commands["abort"])
 _add_subcommand(
     "pause", "paused", "Hold the canary of SERVICE at its current step. Clear harm still rolls it back."

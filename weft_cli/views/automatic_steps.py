@@ -22,3 +22,8 @@ def stuck_changes(changes: Iterable[Change]) -> Iterator[Change]:
             yield change
         if change["Actor"] != LEADER:
             touched |= keys
+
+
+def candidate_of(canary: CanaryEntry) -> str:
+    """The new version, as its user has named it."""
+    return canary.get("Version") or canary.get("ServiceSubset", "")

@@ -9,6 +9,8 @@ from rich.text import Text
 
 from weft.answers.traffic import CanaryEvent, CanaryFigures, ListedCanary
 
+from .automatic_steps import candidate_of
+
 BAR_CELLS = 40
 HISTORY_LINES = 12
 _STYLES = {"running": "cyan", "paused": "yellow", "promoted": "green"}  # other phases are red
@@ -27,7 +29,7 @@ def render(row: ListedCanary) -> Group:
     phase = state.get("Phase", "")
     style = _STYLES.get(state.get("Phase", ""), "red")
     head = Text.assemble(
-        (f"{row['Name']} → {row['ServiceSubset']}  ", "bold"),
+        (f"{row['Name']} → {candidate_of(row)}  ", "bold"),
         (phase, style),
         f"  step {state.get('Step', 0)} of {len(row['Steps'])}",
     )

@@ -16,7 +16,7 @@ from weft.answers.marks import MAY_BE_EMPTY
 
 from ...acl.access import Access
 from ...catalog.apply import dry_run
-from ...catalog.cross_table.canaries import SPLITTER, splitter_and_resolver
+from ...catalog.cross_table.canaries import SPLITTER, splitter_and_resolver, splitter_index
 from ...catalog.cross_table.entry_rules import modify_index
 from ...catalog.state import State
 from ...catalog.tables.changes import CHANGES, REVISIONS_BY_ENTRY
@@ -143,7 +143,7 @@ def _end_if_rerouted(state: State, canary: ServiceCanary) -> ServiceCanary:
     """Returns the canary to show: marked as ended if it finished and a later change rerouted its calls."""
     service = canary.name
     status = canary.state
-    if canary.is_active or status.phase == ENDED or not status.history:
+    if canary.is_active or canary.version or status.phase == ENDED or not status.history:
         return canary
     chain = chain_of(state, service)
     weight = round(_traffic_share(chain, chain.start, canary_versions(state, canary)[0].target), 2)
@@ -256,7 +256,7 @@ def _plan_rollback(state: State, canary: ServiceCanary, reason: str, now_ms: int
                 f"the canary of {service!r} has ended: {shown.history[-1].reason}; undo that change"
             )
         return moves.note_rollback(canary, reason, now_ms) if recent_findings(canary, now_ms) else None
-    if canary.state.phase == ENDED or modify_index(state, SPLITTER, service) != canary.state.splitter_index:
+    if canary.state.phase == ENDED or splitter_index(state, canary) != canary.state.splitter_index:
         raise _splitter_conflict(service)
     if canary.state.phase == PROMOTED or canary.is_stuck:
         new, old = canary_versions(state, canary)
@@ -264,7 +264,7 @@ def _plan_rollback(state: State, canary: ServiceCanary, reason: str, now_ms: int
             raise Conflict(
                 f"the original splitter routes to the DefaultSubset, which is {canary.subset!r} now"
             )
-    return moves.roll_back_canary(canary, reason, now_ms, *splitter_and_resolver(state, service))
+    return moves.roll_back_canary(canary, reason, now_ms, moves.setting_of(state, service))
 
 
 async def _commit_command(call: Call, body: CanaryCommand, decide: Decide, done: str) -> Reply:
@@ -305,7 +305,7 @@ async def _require_old_version(call: Call, state: State, canary: ServiceCanary, 
     """A canary that is under way may also be ended while neither version can serve."""
     problem = f"the old version of {canary.name!r} has no healthy instance"
     remedy = "use --force" if move.canary.state.phase == ROLLED_BACK else "roll back with --force"
-    _, old = canary_versions(state, canary)
+    _, old = canary_versions(state, move.canary)
     is_settled = canary.state.phase == PROMOTED or canary.is_stuck
     needed = [Destination(old.service, old.subset, "")] if is_settled and old.subset is not None else []
     plan = await plan_transition(state, move)
@@ -339,4 +339,4 @@ def _plan_resume(_: State, canary: ServiceCanary, reason: str, now_ms: int) -> T
 
 
 def _plan_promotion(state: State, canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
-    return moves.promote_canary(canary, reason, now_ms, *splitter_and_resolver(state, canary.name))
+    return moves.promote_canary(canary, reason, now_ms, moves.setting_of(state, canary.name))

@@ -16,6 +16,7 @@ from ..rules import refuse_unless
 from ..state import State
 from ..tables.config_entries import CONFIG_ENTRIES, ConfigEntry, get_config
 from .entry_rules import check_cas_index, check_routing, modify_index
+from .version_canaries import check_version_start
 
 SPLITTER = ServiceSplitter.KIND
 
@@ -24,17 +25,28 @@ def put_canary(draft: Draft, entry: ServiceCanary) -> None:
     """Starts a canary, or changes the limits of an active one. Raises InvalidEntry, InvalidCommand."""
     row = draft.state[CONFIG_ENTRIES].get((ServiceCanary.KIND, entry.name))
     old = row.entry if row else None
-    if isinstance(old, ServiceCanary) and old.is_active:
+    old = old if isinstance(old, ServiceCanary) else None
+    if old and old.is_active:
         _refuse_plan_change(old, entry)
-        _store_canary(draft, replace(entry, status=old.status))
+        store_canary(draft, replace(entry, status=old.status))
     else:
-        _store_canary(draft, _start_canary(draft, entry))
+        store_canary(draft, _start_canary(draft, entry, old))
 
 
-def _start_canary(draft: Draft, entry: ServiceCanary) -> ServiceCanary:
+def _start_canary(draft: Draft, entry: ServiceCanary, last: ServiceCanary | None) -> ServiceCanary:
     splitter, resolver = splitter_and_resolver(draft.state, entry.name)
-    check_start(entry, splitter, resolver)
-    return with_initial_status(entry, splitter, modify_index(draft.state, SPLITTER, entry.name), draft.now_ms)
+    if not entry.version:
+        check_start(entry, splitter, resolver)
+        return with_initial_status(entry, splitter, splitter_index(draft.state, entry), draft.now_ms)
+    check_version_start(draft.state, entry, last, resolver)
+    started = with_initial_status(entry, None, 0, draft.now_ms)
+    losers = tuple(lost for lost in (last.losers if last else ()) if lost != entry.version)
+    return replace(started, status=replace(started.state, losers=losers, past_losers=losers))
+
+
+def splitter_index(state: State, canary: ServiceCanary) -> int:
+    """The modify index of the splitter that the canary controls, or 0. A canary of a version has none."""
+    return 0 if canary.version else modify_index(state, SPLITTER, canary.name)
 
 
 def splitter_and_resolver(state: State, name: str) -> tuple[ServiceSplitter | None, ServiceResolver | None]:
@@ -47,20 +59,25 @@ def splitter_and_resolver(state: State, name: str) -> tuple[ServiceSplitter | No
 
 
 def _refuse_plan_change(old: ServiceCanary, new: ServiceCanary) -> None:
-    """Raises InvalidCommand if `new` changes an active canary's subsets or steps.
+    """Raises InvalidCommand if `new` changes an active canary's versions or steps.
 
     Its limits and times may change.
     """
-    same = (old.subset, old.stable, old.steps) == (new.subset, new.stable, new.steps)
+    same = (old.version, old.subset, old.stable, old.steps) == (
+        new.version,
+        new.subset,
+        new.stable,
+        new.steps,
+    )
     if not same:
         raise InvalidCommand(
-            f"a canary of {old.name!r} to {old.subset!r} is {old.state.phase}: abort it first "
+            f"a canary of {old.name!r} to {old.candidate!r} is {old.state.phase}: abort it first "
             f"(weft canary abort {old.name})"
         )
 
 
 def refuse_if_active(row: ConfigEntry) -> None:
-    """Refuses to delete an active canary, because its splitter would stay behind."""
+    """Refuses to delete an active canary, because its routing would stay behind, or end unjudged."""
     if isinstance(row.entry, ServiceCanary) and row.entry.is_active:
         phase = row.entry.state.phase
         raise InvalidCommand(
@@ -100,8 +117,8 @@ def _apply_move_canary(draft: Draft, command: command_pb2.MoveCanary) -> str:
     refuse_unless(command.expected_index, "expected_index: a canary that is there is moved")
     check_cas_index(draft.state, ServiceCanary.KIND, entry.name, command.expected_index)
     _update_splitter(draft, command, entry.name)
-    index = modify_index(draft.state, SPLITTER, entry.name)
-    _store_canary(draft, replace(entry, status=replace(entry.state, splitter_index=index)))
+    index = splitter_index(draft.state, entry)
+    store_canary(draft, replace(entry, status=replace(entry.state, splitter_index=index)))
     return ""
 
 
@@ -120,5 +137,5 @@ def _update_splitter(draft: Draft, command: command_pb2.MoveCanary, name: str) -
     check_routing(draft.state, SPLITTER, name)
 
 
-def _store_canary(draft: Draft, entry: ServiceCanary) -> None:
+def store_canary(draft: Draft, entry: ServiceCanary) -> None:
     draft.put(CONFIG_ENTRIES, ConfigEntry(entry.kind, entry.name, encode_entry(entry), entry))

@@ -92,7 +92,11 @@ def external_endpoints(state: State, service: str, subset: str, port: str = "") 
     healthy one and no fail-over.
     """
     resolver = get_config(state, ServiceResolver.KIND, service)
-    wanted = resolver.subsets[subset] if subset and isinstance(resolver, ServiceResolver) else ALL_INSTANCES
+    wanted = (
+        resolver.subsets.get(subset, ALL_INSTANCES)
+        if isinstance(resolver, ServiceResolver)
+        else ALL_INSTANCES
+    )
     entries = (entry for entry in read_service_nodes(state, service).rows if not entry.service.kind)
     endpoints = build_endpoints(state, entries, wanted).endpoints
     if port:

@@ -69,10 +69,10 @@ def decide(canary: ServiceCanary, observed: Observation) -> Decision:
     if status.phase == PAUSED:
         return Decision(Action.HOLD, "paused")
     if not observed.has_instances:
-        reason = f"{canary.subset} has no healthy instance"
+        reason = f"{canary.candidate} has no healthy instance"
         return _hold_or_roll_back(canary, observed, reason, is_urgent=True)
     if observed.fails_checks:
-        reason = f"every instance of {canary.subset} fails a caller's health check"
+        reason = f"every instance of {canary.candidate} fails a caller's health check"
         return _hold_or_roll_back(canary, observed, reason, is_urgent=True)
     if not status.step:
         return _decide_first_step(canary, observed)
@@ -102,7 +102,7 @@ def _roll_back_at_once(
     if not observed.has_instances:
         lost = step.new.count(WAITING).bad + step.recent_new.count(FAILED).bad
         if lost >= BAD_CALLS_MIN:
-            reason = f"{canary.subset} has no healthy instance, and {lost} calls have failed or wait"
+            reason = f"{canary.candidate} has no healthy instance, and {lost} calls have failed or wait"
             return Decision(Action.ROLL_BACK, reason, (Finding(Kind.FAILED, lost, lost),))
     if findings and not findings[0].doubt:
         return Decision(Action.ROLL_BACK, _describe(step, findings[0]), findings[:1])
@@ -179,7 +179,7 @@ def _describe_successes(canary: ServiceCanary, step: StepStats) -> str:
         old = step.recent_old.by_callers
         fails = f", but {old.failed} of the last {old.ended} calls to the old version failed"
         return "no worse so far" + (fails if old.share(FAILED).value > FAILED_SHARE_MAX else "")
-    lacking = f"{canary.subset} has {good} of {canary.min_requests} calls that are needed"
+    lacking = f"{canary.candidate} has {good} of {canary.min_requests} calls that are needed"
     if canary.interval_ms / 1000 < (needed_s := _time_to_min_requests(canary, step)) < math.inf:
         return f"{lacking} (they take about {_format_seconds(needed_s)} at this rate)"
     return lacking

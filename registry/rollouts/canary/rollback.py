@@ -6,15 +6,15 @@ import structlog
 
 from weft.protocol.findings import Finding, Kind
 
-from ...catalog.cross_table.canaries import SPLITTER, splitter_and_resolver
-from ...catalog.cross_table.entry_rules import modify_index
+from ...catalog.cross_table.canaries import SPLITTER, splitter_index, store_canary
 from ...catalog.cross_table.entry_sets import Write
+from ...catalog.schema import new_draft
 from ...catalog.state import State
 from ...catalog.tables.config_entries import get_config
 from ...changes.plan import Plan, build_plan
 from ...config_entries.canary import ROLLED_BACK, ServiceCanary
 from ...config_entries.inbound import parse_time_ms
-from ...config_entries.kinds import decode_entry
+from ...config_entries.kinds import decode_entry, encode_entry
 from ...errors import Conflict
 from ...observe.traffic import compute_in_slices
 from ...replica.writer import Writer
@@ -22,7 +22,7 @@ from ..judge.sentences import A_PERSON_MUST_DECIDE, NO_DESTINATION, UNLESS_IT_RE
 from ..way_back.destinations import Move, find_move
 from ..way_back.runner import RECENT_S
 from .decide import Decision
-from .transition import Transition, apply_decision, halt_canary, note_rollback
+from .transition import Setting, Transition, apply_decision, halt_canary, note_rollback, setting_of
 
 log = structlog.get_logger(__name__)
 
@@ -44,6 +44,11 @@ def recent_findings(canary: ServiceCanary, now_ms: int) -> tuple[Finding, ...]:
 
 
 async def plan_transition(state: State, move: Transition) -> Plan:
+    if move.canary.version:
+        write = Write((ServiceCanary.KIND, move.canary.name), move.canary, encode_entry(move.canary))
+        draft = new_draft(state, state.index + 1, state.time_ms)
+        store_canary(draft, move.canary)
+        return Plan(state, draft.state, {write.key: write}, (), (), frozenset())
     entry = decode_entry(move.splitter) if move.splitter else None
     writes = [Write((SPLITTER, move.canary.name), entry, move.splitter)] if entry or move.drops else []
     return await compute_in_slices(build_plan(state, writes, is_undo=True))
@@ -69,7 +74,7 @@ class Rollback:
         return (
             isinstance(canary, ServiceCanary)
             and _last_event(canary) == self._event
-            and canary.state.splitter_index == modify_index(state, SPLITTER, self.service)
+            and canary.state.splitter_index == splitter_index(state, canary)
         )
 
     @property
@@ -79,6 +84,10 @@ class Rollback:
         if not (isinstance(canary, ServiceCanary) and self.is_current(state)):
             raise Conflict(f"the canary of {self.service!r} has changed meanwhile")
         return canary
+
+    @property
+    def _setting(self) -> Setting:
+        return setting_of(self._writer.view(), self.service)
 
     async def find_move(self) -> Move:
         state = self._writer.view()
@@ -108,13 +117,12 @@ class Rollback:
         await self._get_stuck(noted, why)
 
     def _rolled_back(self) -> Transition:
-        move = apply_decision(self._canary, self._decision, self._writer.now_ms(), None, None)
+        move = apply_decision(self._canary, self._decision, self._writer.now_ms(), self._setting)
         assert move
         return move
 
     def _halted(self, reason: str) -> Transition:
-        entries = splitter_and_resolver(self._writer.view(), self.service)
-        return halt_canary(self._canary, reason, self._writer.now_ms(), *entries)
+        return halt_canary(self._canary, reason, self._writer.now_ms(), self._setting)
 
     async def _stay(self, reason: str, why: Finding) -> None:
         if rest := 100 - self._canary.weight:

@@ -22,12 +22,13 @@ from weft.protocol.findings import Finding
 from ...audit.event import Event, Outcome
 from ...audit.log import Audit
 from ...catalog.command import Stamp
-from ...catalog.cross_table.canaries import SPLITTER, splitter_and_resolver, update_canary
+from ...catalog.cross_table.canaries import splitter_and_resolver, splitter_index, update_canary
 from ...catalog.cross_table.entry_rules import modify_index
 from ...catalog.state import State
 from ...catalog.tables.config_entries import CONFIG_ENTRIES, ConfigEntry
 from ...catalog.tables.log_time import SKEW_MS, is_ahead
-from ...config_entries.canary import ServiceCanary
+from ...catalog.versions import versions_in_mesh
+from ...config_entries.canary import ServiceCanary, with_losers
 from ...config_entries.canary_splitter import check_start
 from ...config_entries.errors import InvalidEntry
 from ...config_entries.inbound import parse_time_ms
@@ -46,9 +47,10 @@ from ..experiments.runner import evaluate_stop_condition
 from ..judge.stop_conditions import SPAN_S
 from ..way_back.runner import WayBack
 from .decide import Action, Decision, Observation, decide
+from .losers import Losers
 from .past import PreviousSteps
 from .rollback import Rollback, recent_findings
-from .transition import Transition, apply_decision, with_findings, with_splitter_cas
+from .transition import Transition, apply_decision, setting_of, with_findings, with_splitter_cas
 from .trial import Trial
 
 log = structlog.get_logger(__name__)
@@ -73,6 +75,7 @@ class Canaries:
         self._monotonic = monotonic
         self._trials: dict[tuple[str, str, int], Trial] = {}  # by `_key`
         self._pasts: dict[str, PreviousSteps] = {}  # by the canary's name
+        self._losers: dict[tuple[str, str, int], Losers] = {}  # by `_key`
         self.way_back = WayBack(replica.view, aggregator, proxies, self._recent_rollbacks)
 
     async def run(self) -> None:
@@ -89,6 +92,25 @@ class Canaries:
             except WeftError as error:
                 log.warning("canary evaluation failed; retrying", service=row.name, error=str(error))
         await self.way_back.tick()
+        await self._update_losers()
+
+    async def _update_losers(self) -> None:
+        """Ends the routing that keeps calls from a version, once that version is gone."""
+        state = self._log.view()
+        known, self._losers = self._losers, {}
+        now = self._monotonic()
+        for row, canary in all_canaries(state) if self._log.status().is_leader else ():
+            if not (canary.losers or known.get(_key(canary))):
+                continue
+            losers = self._losers[_key(canary)] = known.get(_key(canary)) or Losers(now)
+            remaining = losers.remaining(canary.losers, versions_in_mesh(state, canary.name), now)
+            if remaining != canary.losers:
+                try:
+                    await self._propose(state, row, canary, Transition(with_losers(canary, remaining)))
+                except WeftError as error:
+                    log.warning("failed to update a canary's losers", service=canary.name, error=str(error))
+                else:
+                    log.info("canary's losers updated", service=canary.name, losers=list(remaining))
 
     def _sync_trials(self, rows: tuple[tuple[ConfigEntry, ServiceCanary], ...]) -> None:
         now = self._monotonic()
@@ -134,7 +156,7 @@ class Canaries:
             if past.baseline or past.waiting or past.open:
                 moved = replace(canary, status=replace(canary.state, baseline=past.stored_baseline))
         now_ms = self._writer.now_ms()
-        move = apply_decision(moved, decision, now_ms, *splitter_and_resolver(state, canary.name))
+        move = apply_decision(moved, decision, now_ms, setting_of(state, canary.name))
         if move:
             await self._commit(state, decision.act.name.lower(), move, decision.findings)
             self._pasts[canary.name] = past
@@ -144,17 +166,14 @@ class Canaries:
         _, old = canary_versions(state, canary)
         reports = defaultdict[Witness, Calls](Calls)
         for edge, tally in self._aggregator.calls_to({old.service}, RECENT_S).items():
-            if edge.inbound or edge.target == old.target:
+            if edge.inbound or edge.target == old.target or canary.version:
                 witness = Witness(edge.inbound, edge.source, "all instances")
                 reports[witness] = reports[witness].plus(Calls.from_tally(tally))
         return Sample(reports, _trust_level(state, old, is_up=True))
 
     def _recent_rollbacks(self) -> Iterator[tuple[Rollback, Finding]]:
-        for row in self._log.view()[CONFIG_ENTRIES].prefix((ServiceCanary.KIND,)):
-            canary = row.entry
-            if isinstance(canary, ServiceCanary) and (
-                found := recent_findings(canary, self._writer.now_ms())
-            ):
+        for _, canary in all_canaries(self._log.view()):
+            if found := recent_findings(canary, self._writer.now_ms()):
                 decision = Decision(Action.ROLL_BACK, canary.state.history[-1].reason, found[:-1])
                 yield Rollback(canary, decision, self._writer, self._commit), found[-1]
 
@@ -163,15 +182,19 @@ class Canaries:
         row = state[CONFIG_ENTRIES].get((ServiceCanary.KIND, move.canary.name))
         assert row and isinstance(row.entry, ServiceCanary)
         move = with_findings(move, findings)
-        build = partial(transition_command, state=state, row=row, canary=row.entry, move=move)
+        self._log_transition(action, move.canary, *await self._propose(state, row, row.entry, move))
+
+    async def _propose(
+        self, state: State, row: ConfigEntry, canary: ServiceCanary, move: Transition
+    ) -> tuple[Command, int]:
+        build = partial(transition_command, state=state, row=row, canary=canary, move=move)
         command = self._writer.build_command(build)
-        result = await self._log.propose(command)
-        self._log_transition(action, move.canary, command, result.index)
+        return command, (await self._log.propose(command)).index
 
     def decision(self, state: State, canary: ServiceCanary, seen: Observation) -> Decision:
         """Decides the canary's next action. Only the leader has the measurements for this."""
         decision = decide(seen.step.canary, seen)
-        if decision.act is Action.ADVANCE and not canary.state.step:
+        if decision.act is Action.ADVANCE and not (canary.state.step or canary.version):
             try:
                 check_start(canary, *splitter_and_resolver(state, canary.name))
             except InvalidEntry as error:
@@ -191,7 +214,7 @@ class Canaries:
         old_trust = _trust_level(state, old, is_up=True)
         return Observation(
             self._waited_s(canary, trial.watched_s(now)),
-            modify_index(state, SPLITTER, canary.name),
+            splitter_index(state, canary),
             is_up,
             trial.measure(canary, now, new_trust, old_trust),
             *self._check_stop_conditions(canary),
@@ -236,19 +259,20 @@ class Canaries:
                 resource=f"/v1/config/{ServiceCanary.KIND}/{canary.name}",
                 index=index,
                 request_id=command.request_id.hex(),
-                detail={"reason": event.reason, "subset": canary.subset, "weight": event.weight},
+                detail={"reason": event.reason, "subset": canary.candidate, "weight": event.weight},
                 command=command,
             )
         )
 
 
+def all_canaries(state: State) -> list[tuple[ConfigEntry, ServiceCanary]]:
+    rows = state[CONFIG_ENTRIES].prefix((ServiceCanary.KIND,))
+    return [(row, row.entry) for row in rows if isinstance(row.entry, ServiceCanary)]
+
+
 def active_canaries(state: State) -> tuple[tuple[ConfigEntry, ServiceCanary], ...]:
     """Canaries that are running or paused."""
-    rows = state[CONFIG_ENTRIES].prefix((ServiceCanary.KIND,))
-    entries = ((row, row.entry) for row in rows)
-    return tuple(
-        (row, entry) for row, entry in entries if isinstance(entry, ServiceCanary) and entry.is_active
-    )
+    return tuple((row, canary) for row, canary in all_canaries(state) if canary.is_active)
 
 
 def transition_command(

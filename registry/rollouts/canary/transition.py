@@ -2,10 +2,14 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from weft.protocol.automatic_steps import STUCK
 from weft.protocol.findings import Finding
 
+from ...catalog.cross_table.canaries import splitter_and_resolver
+from ...catalog.state import State
+from ...catalog.versions import versions_in_mesh
 from ...config_entries.canary import (
     ABORTED,
     ACTIVE,
@@ -18,6 +22,7 @@ from ...config_entries.canary import (
     CanaryFinding,
     ServiceCanary,
     with_event,
+    with_losers,
 )
 from ...config_entries.canary_splitter import splitter_at_weight, stable_split
 from ...config_entries.kinds import encode_entry, entry_from_json
@@ -38,21 +43,31 @@ class Transition:
     drops: bool = False
 
 
+class Setting(NamedTuple):
+    """The service's entries, and the versions that its instances have."""
+
+    splitter: ServiceSplitter | None
+    resolver: ServiceResolver | None
+    versions: frozenset[str]
+
+
+def setting_of(state: State, service: str) -> Setting:
+    return Setting(
+        *splitter_and_resolver(state, service), frozenset(versions_in_mesh(state, service).values())
+    )
+
+
 def apply_decision(
-    canary: ServiceCanary,
-    decision: Decision,
-    now_ms: int,
-    splitter: ServiceSplitter | None,
-    resolver: ServiceResolver | None,
+    canary: ServiceCanary, decision: Decision, now_ms: int, setting: Setting
 ) -> Transition | None:
     match decision.act:
         case Action.ADVANCE:
             step = canary.state.step + 1
-            return _advance_to_step(canary, step, "step", decision.reason, now_ms, splitter, resolver)
+            return _advance_to_step(canary, step, "step", decision.reason, now_ms, setting)
         case Action.FINISH:
-            return Transition(_end_canary(canary, PROMOTED, decision.reason, now_ms))
+            return Transition(_as_winner(_end_canary(canary, PROMOTED, decision.reason, now_ms), setting))
         case Action.ROLL_BACK:
-            return _restore_splitter(canary, ROLLED_BACK, decision.reason, now_ms)
+            return _take_back(canary, ROLLED_BACK, decision.reason, now_ms)
         case Action.END:
             return Transition(_end_canary(canary, ENDED, decision.reason, now_ms))
     return None
@@ -65,30 +80,31 @@ def with_splitter_cas(move: Transition, splitter: ServiceSplitter | None) -> Tra
     command that writes it. Any other command adopts the edit, which a later rollback would overwrite. So this
     update writes the current splitter again, unchanged.
     """
-    if move.splitter or move.drops or move.canary.state.phase not in (*ACTIVE, PROMOTED):
+    is_in_force = move.canary.state.phase in (*ACTIVE, PROMOTED)
+    if move.splitter or move.drops or move.canary.version or not is_in_force:
         return move
     return replace(move, splitter=encode_entry(splitter)) if splitter else replace(move, drops=True)
 
 
 def abort_canary(canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
-    """Restores the original splitter. Raises Conflict if the canary has ended."""
+    """Sends all calls back to the old version. Raises Conflict if the canary has ended."""
     _check_active(canary)
-    return _restore_splitter(canary, ABORTED, reason, now_ms)
+    return _take_back(canary, ABORTED, reason, now_ms)
 
 
 def roll_back_canary(
     canary: ServiceCanary,
     reason: str,
     now_ms: int,
-    splitter: ServiceSplitter | None,
-    resolver: ServiceResolver | None,
+    setting: Setting,
 ) -> Transition:
     """Sends all calls back to the old version, even after a promotion.
 
     If the old version is not the DefaultSubset, a splitter stays to send the calls there.
     """
-    move = _restore_splitter(canary, ROLLED_BACK, reason, now_ms)
-    old = stable_split(canary, splitter).subset
+    move = _take_back(canary, ROLLED_BACK, reason, now_ms)
+    old = stable_split(canary, setting.splitter).subset
+    resolver = setting.resolver
     if move.drops and resolver and resolver.default_subset != old:
         all_to_old = splitter_at_weight(replace(canary, stable=old), None, resolver, 0)
         return Transition(move.canary, encode_entry(all_to_old))
@@ -106,12 +122,10 @@ def halt_canary(
     canary: ServiceCanary,
     reason: str,
     now_ms: int,
-    splitter: ServiceSplitter | None,
-    resolver: ServiceResolver | None,
+    setting: Setting,
 ) -> Transition:
     """Pauses the canary at the weight of its step, also if it has just been rolled back."""
-    written = encode_entry(splitter_at_weight(canary, splitter, resolver, canary.weight))
-    return Transition(with_event(_with_phase(canary, PAUSED), now_ms, STUCK, reason), written)
+    return _at_its_weight(with_event(_with_phase(canary, PAUSED), now_ms, STUCK, reason), setting)
 
 
 def note_rollback(canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
@@ -138,14 +152,13 @@ def promote_canary(
     canary: ServiceCanary,
     reason: str,
     now_ms: int,
-    splitter: ServiceSplitter | None,
-    resolver: ServiceResolver | None,
+    setting: Setting,
 ) -> Transition:
     """Jumps to the last step's weight without any check. Raises Conflict if the canary has ended."""
     _check_active(canary)
     last = len(canary.steps)
-    move = _advance_to_step(canary, last, "promote", reason, now_ms, splitter, resolver)
-    return replace(move, canary=_with_phase(move.canary, PROMOTED))
+    move = _advance_to_step(canary, last, "promote", reason, now_ms, setting)
+    return replace(move, canary=_as_winner(_with_phase(move.canary, PROMOTED), setting))
 
 
 def _advance_to_step(
@@ -154,16 +167,27 @@ def _advance_to_step(
     event: str,
     reason: str,
     now_ms: int,
-    splitter: ServiceSplitter | None,
-    resolver: ServiceResolver | None,
+    setting: Setting,
 ) -> Transition:
     moved = replace(canary, status=replace(canary.state, step=step))
-    written = encode_entry(splitter_at_weight(canary, splitter, resolver, moved.weight))
-    return Transition(with_event(moved, now_ms, event, reason), written)
+    return _at_its_weight(with_event(moved, now_ms, event, reason), setting)
 
 
-def _restore_splitter(canary: ServiceCanary, phase: str, reason: str, now_ms: int) -> Transition:
+def _at_its_weight(canary: ServiceCanary, setting: Setting) -> Transition:
+    if canary.version:  # the discovery chain reads the weight from the canary itself
+        return Transition(canary)
+    splitter = splitter_at_weight(canary, setting.splitter, setting.resolver, canary.weight)
+    return Transition(canary, encode_entry(splitter))
+
+
+def _as_winner(canary: ServiceCanary, setting: Setting) -> ServiceCanary:
+    return with_losers(canary, setting.versions - {canary.version}) if canary.version else canary
+
+
+def _take_back(canary: ServiceCanary, phase: str, reason: str, now_ms: int) -> Transition:
     ended = _end_canary(canary, phase, reason, now_ms)
+    if canary.version:
+        return Transition(with_losers(ended, (canary.version, *canary.state.past_losers)))
     if not canary.state.step:
         return Transition(ended)  # the canary has not changed the splitter yet
     before = canary.state.before

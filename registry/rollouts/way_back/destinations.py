@@ -14,6 +14,7 @@ from ...catalog.tables.imported_services import IMPORTED_SERVICES
 from ...catalog.tables.intentions import WILDCARD
 from ...catalog.tables.peer_health import health_of
 from ...changes.scope import chain_of
+from ...config_entries.canary import ServiceCanary
 from ...config_entries.entry import Entry
 from ...config_entries.ingress_gateways import IngressGateway
 from ...config_entries.ingress_routes import HttpRoute, TcpRoute
@@ -26,7 +27,7 @@ from ...measurements.flows import Steps
 from ...mesh.endpoints import build_endpoints, subset_of
 from ...mesh.gateways.egress_links import find_egress_link
 
-ROUTING_KINDS = frozenset((*ROUTING, HttpRoute.KIND, TcpRoute.KIND, IngressGateway.KIND))
+ROUTING_KINDS = frozenset((*ROUTING, ServiceCanary.KIND, HttpRoute.KIND, TcpRoute.KIND, IngressGateway.KIND))
 _DEFAULT_ROUTE = ""
 _ROUNDING = 1e-9
 

@@ -56,8 +56,7 @@ def canary(world: MemoryCatalog) -> ServiceCanary:
 
 
 def step(world: MemoryCatalog, decision: Decision) -> None:
-    splitter, resolver = splitter_and_resolver(world.state, "a")
-    move = moves.apply_decision(canary(world), decision, NOW, splitter, resolver)
+    move = moves.apply_decision(canary(world), decision, NOW, moves.setting_of(world.state, "a"))
     assert move is not None
     do(world, move)
 
@@ -131,8 +130,7 @@ def test_abort_deletes_splitter_created_by_canary() -> None:
 
 def test_promotion_leaves_splitter_at_final_weights() -> None:
     world = started(V1)
-    splitter, resolver = splitter_and_resolver(world.state, "a")
-    do(world, moves.promote_canary(canary(world), "now", NOW, splitter, resolver))
+    do(world, moves.promote_canary(canary(world), "now", NOW, moves.setting_of(world.state, "a")))
     assert weights(world) == {"v1": 0.0, "v2": 100.0}
     assert canary(world).state.phase == "promoted"
     assert not canary(world).is_active
@@ -141,7 +139,7 @@ def test_promotion_leaves_splitter_at_final_weights() -> None:
 def test_step_conflicts_with_concurrent_splitter_edit() -> None:
     world = started(V1)
     step(world, ADVANCE)
-    decided = moves.apply_decision(canary(world), ADVANCE, NOW, *splitter_and_resolver(world.state, "a"))
+    decided = moves.apply_decision(canary(world), ADVANCE, NOW, moves.setting_of(world.state, "a"))
     assert decided is not None
     put(world, CANARY | {"MinRequests": 7})
     before = world.state[CONFIG_ENTRIES]
@@ -191,7 +189,7 @@ def test_operator_command_in_wrong_phase_is_rejected() -> None:
         with pytest.raises(Conflict):
             late(canary(world), "", NOW)
     with pytest.raises(Conflict, match="has ended: aborted"):
-        moves.promote_canary(canary(world), "", NOW, None, None)
+        moves.promote_canary(canary(world), "", NOW, moves.setting_of(world.state, "a"))
 
 
 def test_history_keeps_newest_64_events() -> None:
@@ -262,7 +260,7 @@ class Story:
 
     def _do(self, operation: str) -> None:
         world = self.world
-        now, routing = canary(world), splitter_and_resolver(world.state, "a")
+        now = canary(world)
         if operation == "edit":
             side = "v2" if self.written["Splits"] == V1["Splits"] else "v1"
             self.written = {**V1, "Splits": [{"Weight": 100, "ServiceSubset": side}]}
@@ -270,7 +268,7 @@ class Story:
         elif operation in ("limits", "start"):
             put(world, CANARY | {"MinRequests": 7})
         elif operation == "promote":
-            do(world, moves.promote_canary(now, "", NOW, *routing))
+            do(world, moves.promote_canary(now, "", NOW, moves.setting_of(world.state, "a")))
         elif operation in ("abort", "pause", "resume"):
             act = {"abort": moves.abort_canary, "pause": moves.pause_canary, "resume": moves.resume_canary}[
                 operation

@@ -52,6 +52,7 @@ def test_service_without_config_entries_gets_default_chain() -> None:
     assert chain.is_default
     assert list(chain.targets) == ["a.default.default.dc1"]
     assert chain.reads == {
+        ("service-canary", "a"),
         ("service-router", "a"), ("service-splitter", "a"), ("service-resolver", "a"),
         ("service-defaults", "a"), ("proxy-defaults", "global"),
     }  # fmt: skip

@@ -67,7 +67,9 @@ SENT_BY = {
         "PUT DELETE /v1/acl/token/:accessor",
     ),
     "revoke": _routes("PUT /v1/acl/token", "DELETE /v1/acl/token/:accessor"),
-    "apply-with-watch canary route-testers release-beside-lost-machine": _routes("DELETE /v1/config/:kind"),
+    "apply-with-watch canary version-canary route-testers release-beside-lost-machine": _routes(
+        "DELETE /v1/config/:kind"
+    ),
     "apply-with-watch": _routes("PUT /v1/mesh/apply", "POST /v1/mesh/plan", "PUT /v1/mesh/undo/:number"),
     "canary": _routes(
         "PUT /v1/mesh/canary/abort/:service",

@@ -8,7 +8,8 @@ import { badge } from "./widgets.js";
 /**
  * @typedef {object} Canary
  * @property {string} Name
- * @property {string} ServiceSubset
+ * @property {string} [Version]
+ * @property {string} [ServiceSubset]
  * @property {number[]} Steps
  * @property {number} Weight
  * @property {number} [LeastWeight]
@@ -17,7 +18,7 @@ import { badge } from "./widgets.js";
  * @property {number} ModifyIndex
  * @property {number} [MaxErrorPercent]
  * @property {string} [MaxP99]
- * @property {{Phase?: string, History?: CanaryEvent[]}} [Status]
+ * @property {{Phase?: string, Losers?: string[], History?: CanaryEvent[]}} [Status]
  * @property {Figures & {Old?: Figures, Waiting: number, Next: string}} [Live]
  */
 
@@ -29,6 +30,9 @@ const TONES = { stuck: "bad", running: "info", paused: "warn", promoted: "good",
  * @returns {Promise<Canary[]>}
  */
 export const listCanaries = (service) => get("mesh/canaries", { service });
+
+/** @param {Canary} [canary] The new version, as its user has named it. */
+export const candidateOf = (canary) => canary?.Version ?? canary?.ServiceSubset;
 
 /** @param {Canary} canary */
 export const stateOf = (canary) => (canary.Stuck ? "stuck" : (canary.Status?.Phase ?? "running"));

@@ -51,7 +51,11 @@ class Release(Trial):
     def prepare(self) -> None:
         """Writes the resolver, and then starts the new version, which gets no calls yet."""
         self.shell.write_and_tell("resolver.json", self.resolver())
-        if not self.shell.run("weft config write resolver.json").exit_code and self.shell.boot:
+        if not self.shell.run("weft config write resolver.json").exit_code:
+            self.deploy()
+
+    def deploy(self) -> None:
+        if self.shell.boot:
             self.new.append(self.cluster.deploy(self.shell, self.service, self.version))
             self.world.promises.on_deployed(self.new[0])
 
@@ -76,7 +80,7 @@ class Release(Trial):
             command.signal(signal.SIGKILL)
             self.world.say(f"    exit {command.exit_code}: {command.errors.strip()}")
             raise NotPossible
-        self._on_switch()
+        self.on_switch()
         return found[1]
 
     def await_end(self, path: str, state_of: Callable[[Any], str], running: str) -> str:
@@ -92,7 +96,7 @@ class Release(Trial):
             self.end_harm()
             sleep(2 * PUSH_S)
 
-    def _on_switch(self) -> None:
+    def on_switch(self) -> None:
         """The flaw may show only later. The old version may go meanwhile, or turn out to be broken."""
 
         def show_flaw() -> None:

@@ -69,7 +69,7 @@ class HarmfulRelease(Release):
         self.ends = math.inf
         self._servers = [unit.host for unit in self.cluster.servers]
 
-    def _on_switch(self) -> None:
+    def on_switch(self) -> None:
         """The flaw shows before or after the fault, so that the fault meets each phase of the way back."""
         self.switched = KERNEL.now
         self.harms_until = math.inf
@@ -163,24 +163,31 @@ def release_beside_lost_machine(world: World, draw: random.Random) -> None:
         raise NotPossible
     release = HarmfulRelease(world, draw, _draw_layout(world.cluster, draw))
     host = release.shell
+    way = draw.choice(("watch", "watch", "subset", "version"))
 
     def procedure() -> None:
         release.wait_for_new_version()
         sleep(10)  # for a baseline
-        if draw.random() < 0.5:
+        if way == "watch":
             host.write_and_tell(f"{release.version}/entry.json", release.resolver("new"))
             flags = f"--watch 60s --accept drift{draw.choice(('', ' --strict'))}"
             command = host.begin(f"weft apply {release.version} {flags}")
             release.follow(command, r"Applied as change (\d+)")
         else:
             release.weight = draw.choice((30, 50, 90, 100))
-            flags = (
-                f"--steps {release.weight} --interval 10m --max-error-rate 5% --max-4xx-rate 5% --no-compare"
-            )
-            command = host.begin(f"weft canary start {release.service} --to new {flags} --watch")
+            flags = f"--to new --steps {release.weight}"
+            if way == "version":
+                flags = (
+                    f"--version {release.version} --steps {','.join(map(str, sorted({release.weight, 100})))}"
+                )
+            flags += " --interval 10m --max-error-rate 5% --max-4xx-rate 5% --no-compare"
+            command = host.begin(f"weft canary start {release.service} {flags} --watch")
             release.follow(command, "(begins)")
         release.judge_scene(command)
 
-    release.prepare()
+    if way == "version":
+        release.deploy()
+    else:
+        release.prepare()
     release.conduct(procedure)
     world.wait_until(lambda: not release.is_running, 300)

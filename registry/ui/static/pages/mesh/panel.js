@@ -1,6 +1,6 @@
 /** The side panel. It shows the selected box or edge, or else everything that needs attention. */
 
-import { canaryBadge, listCanaries, reasonOf } from "../../lib/canaries.js";
+import { canaryBadge, candidateOf, listCanaries, reasonOf } from "../../lib/canaries.js";
 import { h, redraw } from "../../lib/dom.js";
 import { isPartial } from "../../lib/hidden.js";
 import { count, millis, percent, plural, rate } from "../../lib/format.js";
@@ -221,7 +221,7 @@ async function stuckCanaries() {
     const title = link(
       "service",
       { name: canary.Name, tab: "canary" },
-      `Canary ${canary.ServiceSubset} of ${canary.Name}`,
+      `Canary ${candidateOf(canary)} of ${canary.Name}`,
     );
     return h(
       "li",

@@ -1,7 +1,7 @@
 /** A service's canary: its step, its evidence, its history, and the operator's buttons. */
 
 import { ApiError, path, send } from "../../lib/api.js";
-import { canaryBadge, listCanaries, reasonOf, stateOf } from "../../lib/canaries.js";
+import { canaryBadge, candidateOf, listCanaries, reasonOf, stateOf } from "../../lib/canaries.js";
 import { dialog } from "../../lib/dialog.js";
 import { h, redraw } from "../../lib/dom.js";
 import { field } from "../../lib/form.js";
@@ -28,7 +28,7 @@ const ACTIONS = [
     isSafe: false,
     effect: "The canary jumps to its last step without evidence.",
   },
-  { command: "abort", label: "Abort", isSafe: true, effect: "The original splitter returns." },
+  { command: "abort", label: "Abort", isSafe: true, effect: "All requests return to the old version." },
   {
     command: "rollback",
     label: "Roll back",
@@ -55,7 +55,7 @@ export default async function canary(tab) {
         ? view(tab, rollout)
         : empty(
             "This service has no canary. Start one with ",
-            h("code", {}, `weft canary start ${tab.name} --to SUBSET`),
+            h("code", {}, `weft canary start ${tab.name} --version VERSION`),
             ".",
           ),
     );
@@ -96,6 +96,8 @@ function view(tab, canary) {
       canary.Stuck
         ? notice("bad", h("strong", {}, "The leader cannot roll this canary back. "), reasonOf(canary))
         : h("p", { class: "muted" }, Live ? Live.Next : reasonOf(canary)),
+      Status?.Losers &&
+        h("p", {}, `These versions get requests only if no other can serve: ${Status.Losers.join(", ")}`),
     ),
     Live &&
       stats([
@@ -112,9 +114,10 @@ function view(tab, canary) {
 }
 
 /** @param {Canary} canary */
-function share({ ServiceSubset, Weight, LeastWeight }) {
-  if (LeastWeight === undefined) return `${ServiceSubset} takes ${Weight}% of the requests`;
-  return `${ServiceSubset} takes ${LeastWeight}% to ${Weight}% of the requests, by route`;
+function share(canary) {
+  const { Weight, LeastWeight } = canary;
+  if (LeastWeight === undefined) return `${candidateOf(canary)} takes ${Weight}% of the requests`;
+  return `${candidateOf(canary)} takes ${LeastWeight}% to ${Weight}% of the requests, by route`;
 }
 
 /**
@@ -156,7 +159,7 @@ async function act({ page, name }, canary, { command, label, isSafe, effect }) {
     async function followStep(error) {
       if (!(isSafe && error instanceof ApiError && error.code === "changed")) throw error;
       const [latest] = await listCanaries(name);
-      if (latest?.ServiceSubset !== canary.ServiceSubset) throw error;
+      if (candidateOf(latest) !== candidateOf(canary)) throw error;
       return sendFor(latest);
     }
     await sendFor(canary)
@@ -164,7 +167,7 @@ async function act({ page, name }, canary, { command, label, isSafe, effect }) {
       .catch(offerOverride(`${label} anyway`));
   }
   await dialog(
-    `${label} ${canary.ServiceSubset} of ${name}`,
+    `${label} ${candidateOf(canary)} of ${name}`,
     label,
     submit,
     h("p", {}, `${share(canary)}. ${effect}`),
