@@ -10,6 +10,7 @@ class Step(StrEnum):
     AWAIT_UPSTREAMS = "await-upstreams"
     ADMIT = "admit"  # the application starts
     DRAIN = "drain"  # it is about to stop
+    RELABEL = "relabel"  # the one that is about to start has other metadata
     # Only a runner asks for these:
     EXITED = "exited"  # its main process has exited by itself
     HURRY = "hurry"  # skip the waits for open calls

@@ -324,6 +324,11 @@ class Core:
         """The agent no longer knows the instance, and no server could give it a new credential."""
         self.must_resume = True
 
+    def on_relabeled(self) -> None:
+        """The next report registers the new metadata. No drain ends before that."""
+        self.must_resume = True
+        self._reported_at = -math.inf
+
     def on_resumed(self) -> None:
         self.must_resume = False
 

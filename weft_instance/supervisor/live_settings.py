@@ -80,6 +80,22 @@ class LiveSettings:
         log.info("applied new settings", instance=instance.id)
         return UpdateOutcome.APPLIED
 
+    async def relabel(self, variables: Mapping[str, str]) -> bool:
+        """Takes new metadata, also in an outage, and returns whether it differs. The caller registers it.
+
+        Raises EnvironmentProblem.
+        """
+        registration = self._registration
+        async with self._registering:
+            updated = {**self._updated, **variables}
+            wanted = await asyncio.to_thread(self._reread, registration.instance, updated)
+            if wanted is None:
+                raise EnvironmentProblem("the sidecar cannot take this metadata")
+            before = registration.instance
+            registration.instance = replace(before, meta=wanted[0].meta)
+            self._updated = updated
+            return registration.instance != before
+
     async def _listener_problem(self, instance: Instance) -> str:
         status = await self._sidecar.switch_status()
         return listener_problem(self._sidecar.snapshot, status, instance.all_upstreams)

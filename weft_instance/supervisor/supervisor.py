@@ -516,6 +516,11 @@ class InstanceSupervisor:
                     await self._drain.for_application(for_good=message.for_good, on_begin=self._publish)
             case Step.ADMIT:
                 done.waits_for = await self._admit()
+            case Step.RELABEL:
+                async with self._changing:
+                    if await self._settings.relabel(message.environment):
+                        self._core.on_relabeled()
+                done.waits_for = "the registry has not taken it yet" if self._core.must_resume else ""
             case Step.RELOAD if instance.kind == MESH_GATEWAY:
                 return Reply()  # it cannot tell callers to leave the old process; only a drain moves them
             case Step.RELOAD:

@@ -35,7 +35,7 @@ class Update(msgspec.Struct, forbid_unknown_fields=True):
 
 class Request(msgspec.Struct):
     step: Step
-    environment: dict[str, str] = {}  # of the successor
+    environment: dict[str, str] = {}  # of the successor, or the variables with the new metadata
     for_good: bool = False  # no start follows the drain
     exit_code: int = 0  # of the application
     proxy: str = ""  # the shared one, in which the successor runs
