@@ -42,14 +42,19 @@ def machine(weft_tree: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterat
         there.close()
 
 
-def health(machine: Booted) -> dict[str, bool]:
-    """Whether each registered instance of orders passes its checks, by id."""
-    script = f"""
+def reader(kind: str) -> str:
+    """A script that prints orders' rows: the applications' for `service`, the sidecars' for `connect`."""
+    return f"""
 from urllib.request import Request, urlopen
 token = open('{KEYS}/management.token').read().strip()
-request = Request('http://127.0.0.1:9500/v1/health/connect/orders', headers={{'X-Consul-Token': token}})
+request = Request('http://127.0.0.1:9500/v1/health/{kind}/orders', headers={{'X-Consul-Token': token}})
 print(urlopen(request, timeout=10).read().decode())
 """
+
+
+def health(machine: Booted) -> dict[str, bool]:
+    """Whether each registered instance of orders passes its checks, by id."""
+    script = reader("connect")
     return {
         row["Service"]["Proxy"]["DestinationServiceID"]: {it["Status"] for it in row["Checks"]} == {"passing"}
         for row in json.loads(machine.run("python3", "-c", script, check=False) or "[]")
@@ -68,6 +73,46 @@ def test_further_instance_restarts_and_reloads_alone(machine: Booted) -> None:
         await_serving(machine, BOTH)
     assert weft(machine, "enable orders --port 9002 --unit orders@2").endswith("\nunchanged")
     assert machine.shows("weft-service@orders", "MainPID") == before
+
+
+def versions_in(text: str) -> list[str | None]:
+    rows = (row["Service"] for line in text.splitlines() for row in json.loads(line))
+    return [row["Meta"].get("version") for row in rows if row["ID"].startswith("orders-9002")]
+
+
+def test_version_changes_between_the_old_process_and_the_new_one(machine: Booted) -> None:
+    def now() -> list[str | None]:
+        return versions_in(machine.run("python3", "/srv/rows.py"))
+
+    machine.write("/srv/rows.py", reader("service") + reader("connect"))
+    hooks = "".join(
+        f"{when}=-sh -c 'python3 /srv/rows.py >/srv/{when}'\n" for when in ("ExecStopPost", "ExecStartPre")
+    )
+    machine.write("/etc/systemd/system/orders@2.service.d/rows.conf", f"[Service]\n{hooks}")
+    machine.run("systemctl", "daemon-reload")
+    weft(machine, "enable orders --id orders-9002 --version 1.4.2")
+    for words in (("start", "orders@2"), ("restart", FURTHER), ("reload", FURTHER)):
+        machine.run("systemctl", *words)
+        await_serving(machine, BOTH)
+        assert now() == [None, None]
+    machine.run("systemctl", "restart", "orders@2")
+    weft(machine, "unit await-service orders")
+    assert versions_in(machine.run("cat", "/srv/ExecStopPost")) == [None, None]
+    assert versions_in(machine.run("cat", "/srv/ExecStartPre")) == ["1.4.2"] * 2
+    assert weft(machine, "enable orders --port 9002 --unit orders@2").endswith("\nunchanged")
+    machine.run("systemctl", "reload", FURTHER)
+    assert now() == ["1.4.2"] * 2
+
+    weft(machine, "enable orders --id orders-9002 --version 1.4.3")
+    machine.run("systemctl", "kill", "--signal=KILL", "orders@2")
+    eventually(lambda: now() == ["1.4.3"] * 2, "a start after a crash counts")
+
+    machine.run("systemctl", "stop", "weft-server")
+    weft(machine, "enable orders --id orders-9002 --version 1.4.4")
+    machine.run("systemctl", "restart", "orders@2")
+    machine.run("systemctl", "start", "weft-server")
+    await_serving(machine, BOTH)
+    eventually(lambda: now() == ["1.4.4"] * 2, "the catalog catches up after an outage")
 
 
 def test_restart_after_a_crash_skips_the_wait(machine: Booted) -> None:

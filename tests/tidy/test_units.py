@@ -16,7 +16,9 @@ UNITS = sorted((PROJECT / "systemd").glob("*.service"))
 REDIRECT = PROJECT / "systemd/weft-redirect@.service"
 PORTS = PROJECT / "systemd/weft-ports.service"
 PROXY = PROJECT / "systemd/weft-proxy@.service"
-STEPS = [PROJECT / f"systemd/weft-{name}.service" for name in ("secrets", "traffic@", "upstreams@")]
+STEPS = [
+    PROJECT / f"systemd/weft-{name}.service" for name in ("secrets", "traffic@", "upstreams@", "version@")
+]
 DAEMONS = [it for it in UNITS if it not in STEPS]
 EXPOSURE_MAX = "30"  # of 100; 0 is nothing exposed
 PROGRAM = "/opt/weft/bin/weft"

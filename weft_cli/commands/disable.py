@@ -5,7 +5,7 @@ import click
 from weft.kernel.errors import EnvironmentProblem
 
 from ..options.changes import accept_option
-from ..units import application, ports, proxies, records, redirects, systemd
+from ..units import application, ports, proxies, records, redirects, systemd, versions
 from ..views.output import report, takes_format
 from . import enable_callers, enable_maintenance
 
@@ -52,5 +52,6 @@ def _disable(record: records.Record) -> str:
         redirects.turn_off(record.key, keeps_sidecar=False)
     proxies.remove(record.key)
     ports.remove(record.key)
+    versions.forget(record.key)
     systemd.remove(*systemd.sidecar_files(record.key))
     return doubt

@@ -1,7 +1,6 @@
 """`weft enable`: a service of this machine joins the mesh, now and at each boot."""
 
 import re
-import shlex
 import socket
 from contextlib import suppress
 from pathlib import Path
@@ -24,11 +23,11 @@ from ..options.discovery import discovery_address, discovery_options
 from ..options.instance import build_checks, build_instance, parse_upstream
 from ..options.metrics import metrics_options, metrics_variables
 from ..options.redirect import validate_service_name
-from ..units import application, proxies, records, service_token, systemd
+from ..units import application, proxies, records, service_token, systemd, versions
 from ..units.settings_files import parse_env_file, with_variables
 from ..units.state import state_of
 from ..views.output import report, say, takes_format
-from . import enable_callers, enable_maintenance, enable_ports, enable_proxy, sidecar
+from . import enable_callers, enable_maintenance, enable_ports, enable_proxy, enable_version, sidecar
 from .join import require_member
 
 if TYPE_CHECKING:
@@ -42,6 +41,11 @@ EPILOG = """
 \b
 orders listens on port 9001 and calls billing at 127.0.0.1:9002:
   weft enable orders --port 9001 --upstream billing=9002 --unit orders.service
+
+\b
+A deploy of its version 1.4.2:
+  weft enable orders --version 1.4.2
+  systemctl restart orders && weft unit await-service orders
 """
 
 
@@ -72,6 +76,12 @@ orders listens on port 9001 and calls billing at 127.0.0.1:9002:
     help="The shared proxy that runs the sidecar, or `none` for a process of its own. Later runs keep it. "
     "With no other flag than --id, it only moves an enabled instance.  [default: main]",
 )
+@click.option(
+    "--version",
+    metavar="VERSION",
+    help="Only set the metadata `version` of an enabled instance, from the next start of its --unit on, or "
+    "at once if it has none. Later runs keep it, whatever --meta says, until you give ''.",
+)
 @meta_option
 @check_options
 @public_port_option
@@ -86,6 +96,7 @@ def command(
     upstream: tuple[str, ...],
     unit: str | None,
     proxy: str | None,
+    version: str | None,
     accept: tuple[str, ...],
     connect: Callable[[], ApiClient],
     form: str,
@@ -123,6 +134,15 @@ def command(
     instance_id = params["id"] and require_single_word(params["id"], "--id")
     unit = application.real_name(unit) if unit else None
     siblings = records.of_service(service)
+    if version is not None:
+        if not siblings or not _given_flags() <= {"version", "id", "accept", "form"}:
+            raise UsageError(
+                "--version only changes an enabled instance, so that a repeated set-up puts no old version "
+                f"back; first enable {service} without it, and then give it alone or with --id"
+            )
+        chosen = _choose(siblings, instance_id)
+        has_changed = enable_version.set_version(chosen, version, accept)
+        return _report(service, chosen.id, form, has_changed=has_changed)
     if proxy is not None:
         proxies.validate_name(proxy)
         if siblings and _given_flags() <= {"proxy", "id", "form"}:
@@ -137,6 +157,7 @@ def command(
     model = record or next(iter(siblings), None)  # a new instance starts with a sibling's registry and token
     api = _select_registry(reject_cluster_flag(connect()), model.registry if model else "")
     discovery = discovery_address(params, api.registry)
+    params["meta"] = enable_version.with_deployed(record, params["meta"])
     variables = _unit_environment(params) | {
         "WEFT_MESH_DISCOVERY": discovery and "1",
         "WEFT_DISCOVERY_ADDR": discovery,
@@ -214,13 +235,17 @@ def _given_flags() -> set[str]:
     return {name for name in names if context.get_parameter_source(name) is ParameterSource.COMMANDLINE}
 
 
-def _only_move(instances: list[records.Record], instance_id: str, proxy: str, form: str) -> None:
+def _choose(instances: list[records.Record], instance_id: str) -> records.Record:
     systemd.require()
     chosen = [record for record in instances if instance_id in ("", record.id)]
     if len(chosen) != 1:
         ids = ", ".join(record.id for record in instances)
-        raise UsageError(f"give the --id of the instance that shall move; these are enabled: {ids}")
-    (record,) = chosen
+        raise UsageError(f"give the --id of the instance that shall change; these are enabled: {ids}")
+    return chosen[0]
+
+
+def _only_move(instances: list[records.Record], instance_id: str, proxy: str, form: str) -> None:
+    record = _choose(instances, instance_id)
     proxies.require_apart(proxy, [other.key for other in instances if other != record])
     _report(record.service, record.id, form, has_changed=enable_proxy.move(record, proxy))
 
@@ -410,7 +435,7 @@ def _roll_back(key: str, before: dict[Path, str]) -> str:
 def _unit_environment(params: dict[str, Any]) -> dict[str, str]:
     """Turns the options into the unit's environment variables. Raises UsageError for an unusable value."""
     build_checks(params)
-    meta = shlex.join(f"{key}={value}" for key, value in params["meta"].items())
+    meta = versions.meta_variable(params["meta"])
     if not meta.isprintable():
         raise click.BadParameter("must not contain line breaks or control characters", param_hint="--meta")
     grpc = params["check_grpc"]
@@ -419,7 +444,7 @@ def _unit_environment(params: dict[str, Any]) -> dict[str, str]:
         "WEFT_PORT": named or str(params["port"] or ""),
         "WEFT_PUBLIC_PORT": " ".join(port.strip() for port in params["public_port"]),
         "WEFT_TAG": " ".join(require_single_word(tag, "--tag") for tag in params["tag"]),
-        "WEFT_META": meta,
+        versions.VARIABLE: meta,
         "WEFT_CHECK_HTTP": params["check_http"] or "",
         "WEFT_CHECK_GRPC": "" if grpc is None else require_single_word(grpc, "--check-grpc") or "*",
         **metrics_variables(params),

@@ -97,6 +97,7 @@ def _remove_files() -> None:
         "weft-redirect",
         "weft-traffic",
         "weft-upstreams",
+        "weft-version",
         *PROXIES,
     )
     if not has_server():

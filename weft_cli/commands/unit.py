@@ -12,14 +12,16 @@ from weft_instance.runner.steps import UPSTREAMS_S, Step
 from weft_instance.supervisor.updates import Request, UpdateOutcome, ask
 
 from ..options.redirect import validate_service_name
-from ..units import application, records, systemd
+from ..units import application, records, systemd, versions
 from ..views.output import say
 
 POLL_S = 0.1
 START_S = 30.0  # the time for an agent and a sidecar to start at a boot
 ADMIT_S = 60.0  # the time for an application to pass its checks
 HAND_OVER_S = 3.0  # no supervisor listens for a moment in a hot restart
+RELABEL_S = 3.0  # the time for the registry to take a new version; the application's start waits for it
 NO_SIDECAR = "the sidecar does not answer"
+OLD_SIDECAR = "the sidecar runs an older version"
 
 _state_dir = click.argument("state_dir", type=click.Path(path_type=Path))
 
@@ -40,15 +42,35 @@ def await_upstreams(state_dir: Path) -> None:
     """Wait 30 seconds at most for the sidecar, and at a boot 15 more for an instance of each upstream."""
     # Later, a wait would pass an upstream's outage on to the callers of an application that restarts.
     step = Step.AWAIT_UPSTREAMS if application.starts_at_boot(state_dir.name) else Step.GREET
-    if problem := _repeat(state_dir, step, START_S, UPSTREAMS_S):
+    if problem := _repeat(state_dir, Request(step), START_S, UPSTREAMS_S):
         say(f"warning: {problem}; the application starts anyway", err=True)
+
+
+@command.command("switch-version")
+@_state_dir
+def switch_version(state_dir: Path) -> None:
+    """Give the instance the version that a deploy has named, because its application is about to start."""
+    # `systemctl start` also starts what a running unit wants.
+    if not application.has_process(application.attached_unit(state_dir.name)):
+        switch_version_now(state_dir.name)
+
+
+def switch_version_now(key: str) -> None:
+    if not (version := versions.pending(key)):
+        return
+    request = Request(Step.RELABEL, versions.switch(key, version))
+    problem = _repeat(systemd.SIDECAR_STATE / key, request, HAND_OVER_S, RELABEL_S)
+    if problem in (NO_SIDECAR, OLD_SIDECAR):  # it may have read its settings already
+        systemd.queue_restart(systemd.sidecar_unit(key))
+    if problem:
+        say(f"warning: the catalog gets the version {version} later: {problem}", err=True)
 
 
 @command.command()
 @_state_dir
 def admit(state_dir: Path) -> None:
     """End a drain, and wait 60 seconds at most until the instance is in service."""
-    if problem := _repeat(state_dir, Step.ADMIT, HAND_OVER_S, ADMIT_S):
+    if problem := _repeat(state_dir, Request(Step.ADMIT), HAND_OVER_S, ADMIT_S):
         say(f"warning: the instance gets no calls yet: {problem}", err=True)
 
 
@@ -68,8 +90,10 @@ def await_service(service: str, instance_id: str) -> None:
             f"{instance_id or service} is not enabled on this machine; pass the {what} of `weft enable`"
         )
     for record in chosen:
-        if problem := _repeat(systemd.SIDECAR_STATE / record.key, Step.ADMIT, START_S, ADMIT_S):
-            name = record.id if instance_id or len(chosen) > 1 else service
+        name = record.id if instance_id or len(chosen) > 1 else service
+        if version := versions.pending(record.key):
+            raise EnvironmentProblem(f"{name} does not run the version {version} yet; restart its unit")
+        if problem := _repeat(systemd.SIDECAR_STATE / record.key, Request(Step.ADMIT), START_S, ADMIT_S):
             raise EnvironmentProblem(f"{name} gets no calls: {problem}")
 
 
@@ -78,7 +102,7 @@ def await_service(service: str, instance_id: str) -> None:
 @click.argument("unit", required=False)
 def drain(state_dir: Path, unit: str | None) -> None:
     """Drain the instance, because its application UNIT is about to stop. Without UNIT, do nothing."""
-    if unit and (problem := _repeat(state_dir, Step.DRAIN, HAND_OVER_S, HAND_OVER_S)):
+    if unit and (problem := _repeat(state_dir, Request(Step.DRAIN), HAND_OVER_S, HAND_OVER_S)):
         say(f"warning: {problem}; {unit} stops without a drain", err=True)
 
 
@@ -92,7 +116,7 @@ def reload(state_dir: Path) -> None:
     reply = ask(state_dir, Request(Step.RELOAD, dict(os.environ)))
     if reply is None or reply.outcome is UpdateOutcome.NEEDS_RESTART:
         raise UsageError("no sidecar that has a hot restart answers; restart the unit instead")
-    if problem := _repeat(state_dir, Step.GREET, START_S, START_S):
+    if problem := _repeat(state_dir, Request(Step.GREET), START_S, START_S):
         raise EnvironmentProblem(f"{problem} after its hot restart; restart the unit")
 
 
@@ -131,8 +155,8 @@ def hold_ports(folder: Path) -> None:
     become_holder(folder)
 
 
-def _repeat(state_dir: Path, step: Step, absent_s: float, unfinished_s: float) -> str:
-    """Sends `step` to the supervisor until it is done. Returns "" then, or else why it is not done.
+def _repeat(state_dir: Path, request: Request, absent_s: float, unfinished_s: float) -> str:
+    """Sends `request` to the supervisor until its step is done. Returns "" then, or else why it is not done.
 
     The supervisor gets `absent_s` to answer at all, and then `unfinished_s` to finish.
     """
@@ -141,10 +165,10 @@ def _repeat(state_dir: Path, step: Step, absent_s: float, unfinished_s: float) -
     while True:
         reply = None
         with suppress(EnvironmentProblem):
-            reply = ask(state_dir, Request(step))
+            reply = ask(state_dir, request)
         if reply is not None:
             if reply.outcome is UpdateOutcome.NEEDS_RESTART:
-                return "the sidecar runs an older version"
+                return OLD_SIDECAR
             if not reply.waits_for:
                 return ""
             if not has_answered:

@@ -16,14 +16,19 @@ from . import systemd
 WAIT = "weft-upstreams@.service"
 TRAFFIC = "weft-traffic@.service"
 ORDER = "weft-upstreams@.target"
-TEMPLATES = (WAIT, TRAFFIC, ORDER)
+VERSION = "weft-version@.service"
+TEMPLATES = (WAIT, TRAFFIC, ORDER, VERSION)
 _HEAD = "# Written by `weft enable {service} --unit {unit}`, and removed by `weft disable {service}`."
 
 
 def render_drop_ins(key: str, unit: str) -> dict[Path, str]:
-    wait, traffic, order = (_instance(template, key) for template in TEMPLATES)
+    wait, traffic, order, version = (_instance(template, key) for template in TEMPLATES)
     contents = {
-        unit: ["[Unit]", f"Wants={systemd.sidecar_unit(key)} {wait} {traffic}", f"After={wait} {order}"],
+        unit: [
+            "[Unit]",
+            f"Wants={systemd.sidecar_unit(key)} {wait} {version} {traffic}",
+            f"After={wait} {version} {order}",
+        ],
         traffic: [
             *("[Unit]", f"PartOf={unit}", f"After={unit}"),
             *("[Service]", "Environment=WEFT_APPLICATION=" + unit.replace("\\", "\\\\")),
@@ -120,6 +125,11 @@ def attached_unit(key: str) -> str:
 def starts_at_boot(key: str) -> bool:
     """Whether the machine is booting, and the instance's application has not run since."""
     return not systemd.has_booted() and not _is_up(_instance(ORDER, key))
+
+
+def has_process(unit: str) -> bool:
+    """Whether the application runs. A unit that waits for its `Restart=` is activating, but does not."""
+    return systemd.show(unit, "ActiveState") == "active" or systemd.show(unit, "MainPID") not in ("", "0")
 
 
 def _is_up(unit: str) -> bool:

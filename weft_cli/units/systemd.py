@@ -22,7 +22,7 @@ SIDECAR = "weft-service@.service"
 SIDECAR_STATE = Path("/var/lib/weft-service")
 OWN_UNITS = (
     *("weft-agent.", "weft-server.", "weft-service@", "weft-sidecar@", "weft-gateway@", "weft-redirect@"),
-    *("weft-traffic@", "weft-upstreams@", "weft-secrets.", "weft-proxy@", "weft-ports."),
+    *("weft-traffic@", "weft-upstreams@", "weft-version@", "weft-secrets.", "weft-proxy@", "weft-ports."),
 )
 RENEWAL = ("weft-secrets.service", "weft-secrets.path")
 POLL_S = 3.0

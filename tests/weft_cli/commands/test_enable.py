@@ -270,15 +270,16 @@ def test_application_only_wants_its_sidecar_and_is_drained_before_it_stops(machi
     assert drop_ins(machine) == {
         "shop.service.d": [
             "[Unit]",
-            "Wants=weft-service@web.service weft-upstreams@web.service weft-traffic@web.service",
-            "After=weft-upstreams@web.service weft-upstreams@web.target",
+            "Wants=weft-service@web.service weft-upstreams@web.service weft-version@web.service "
+            "weft-traffic@web.service",
+            "After=weft-upstreams@web.service weft-version@web.service weft-upstreams@web.target",
         ],
         "weft-traffic@web.service.d": [
             *("[Unit]", "PartOf=shop.service", "After=shop.service"),
             *("[Service]", "Environment=WEFT_APPLICATION=shop.service"),
         ],
     }
-    assert len(list(machine.glob("units/weft-*@.*"))) == 6
+    assert len(list(machine.glob("units/weft-*@.*"))) == 7
 
 
 def test_unit_flag_restarts_nothing_and_second_run_is_unchanged(machine, units, capsys, operator):
