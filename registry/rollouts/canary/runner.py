@@ -199,6 +199,10 @@ class Canaries:
                 check_start(canary, *splitter_and_resolver(state, canary.name))
             except InvalidEntry as error:
                 return Decision(Action.END, f"the canary failed to start: {error}")
+        is_last_resort = canary.version and not has_instances(state, canary_versions(state, canary)[1])
+        if decision.act is Action.ROLL_BACK and is_last_resort and seen.has_instances:
+            note = "it still gets calls, until another version has a healthy instance"
+            decision = replace(decision, reason=f"{decision.reason}; {note}")
         if (trial := self.trial(canary)) and (peer_calls := trial.new.peer_calls):
             reason = f"{decision.reason}; judged without {peer_calls} calls from peers"
             return replace(decision, reason=reason)

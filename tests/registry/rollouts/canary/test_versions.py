@@ -37,12 +37,24 @@ async def first_step(client):
     assert (await canary(client))["Weight"] == 10
 
 
+def fail_calls(client):
+    sent = V2._replace(target="canary-1-5.orders.default.default.dc1")
+    got = sent._replace(inbound=True, route="", reporter="dc1/n1/orders-1")
+    client.registry.aggregator.add_calls(iter([(sent, bad()), (got, bad())] * 4))
+
+
+async def test_rollback_says_that_the_bad_version_still_serves_if_no_other_can():
+    async with running_registry() as client:
+        await first_step(client)
+        await client.put("/v1/agent/service/maintenance/orders-2?enable=true")
+        fail_calls(client)
+        assert "it still gets calls" in (await ended(client, "rolled-back"))["History"][-1]["Reason"]
+
+
 async def test_bad_version_is_rolled_back_and_leaves_no_routing_once_it_is_replaced():
     async with running_registry() as client:
         await first_step(client)
-        sent = V2._replace(target="canary-1-5.orders.default.default.dc1")
-        got = sent._replace(inbound=True, route="", reporter="dc1/n1/orders-1")
-        client.registry.aggregator.add_calls(iter([(sent, bad()), (got, bad())] * 4))
+        fail_calls(client)
         assert (await ended(client, "rolled-back"))["Losers"] == ["1.5"]
         await asyncio.sleep(5)
         assert not await is_plain(client)
