@@ -176,6 +176,28 @@ def overload(inbound: str) -> list[Panel]:
     ]
 
 
+def tcp_waits() -> list[Panel]:
+    buckets = rate("weft_tcp_wait_seconds_bucket", CALLS, f"le, {EDGE}")
+    return [
+        chart(
+            "TCP waits, p99",
+            "The time from a client's latest bytes to the server's next ones, for the ten slowest edges. A "
+            "query that blocks on purpose counts too, so look for a change.",
+            "s",
+            {EDGE_LEGEND: top(f"histogram_quantile(0.99, {buckets})")},
+            "No TCP connections",
+        ),
+        chart(
+            "Blocked TCP connections",
+            "The mean number of connections in a wait of 250 ms or more, for the ten edges with the most. "
+            "The workers of a queue give a flat line, and a lock gives a rise.",
+            "none",
+            {EDGE_LEGEND: top(rate("weft_tcp_long_wait_seconds_total", CALLS, EDGE))},
+            "No TCP connections",
+        ),
+    ]
+
+
 def time_left(title: str, about: str, metric: str, days_min: int) -> Panel:
     colours = ((None, "red"), (days_min * DAY_S, "green"))
     return figure(title, about, "s", f"min({metric}{{{CLUSTER}}} > 0) - time()", colours)
@@ -213,6 +235,7 @@ def mesh() -> Dashboard:
                 {EDGE_LEGEND: top(latency(0.99, CALLS, EDGE))},
             ),
         ],
+        tcp_waits(),
         [
             chart(
                 "Retries",

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import orjson
 
-from .flows import TOTAL_MAX, Figures, Flow, Pair, Steps, mean_us, sort_arrivals, weighted_log
+from .flows import LATENCIES, TOTAL_MAX, Figures, Flow, Pair, Steps, mean_us, sort_arrivals, weighted_log
 from .reasons import DENIED
 
 CHUNK_FLOWS = 250  # flows per compressed chunk; reading one service unpacks only that service's chunks
@@ -18,8 +18,9 @@ Columns = dict[str, Sequence[Any]]
 """One column for each field of Flow and of Figures."""
 
 _FLOW_FIELDS = tuple(name for name in Flow._fields if name != "figures")
-_GAUGES = "open", "waiting", "stalled", "queued"
-_COUNTERS = tuple(name for name in Figures._fields if name not in ("p50_us", "p99_us", "reasons", *_GAUGES))
+_GAUGES = "open", "waiting", "stalled", "queued", "open_waits", "longest_wait_ms", "unusual_waits"
+_QUANTILES = tuple(name for _, *names in LATENCIES for name in names)
+_COUNTERS = tuple(name for name in Figures._fields if name not in (*_QUANTILES, "reasons", *_GAUGES))
 
 
 class Chunk(NamedTuple):
@@ -72,8 +73,10 @@ class Sum:
 
     def __init__(self) -> None:
         self._places: dict[Pair, int] = {}
+        # In place of a median, this has the sum of its weighted logarithms. The weight is under "timed".
+        timed = (f"timed {count}" for count, _, _ in LATENCIES)
         self._numbers: dict[str, list[Any]] = {
-            name: [] for name in (*_COUNTERS, "p99_us", "weighted", "timed", "by_caller")
+            name: [] for name in (*_COUNTERS, *_QUANTILES, *timed, "by_caller")
         }
         self._gauges: dict[str, dict[int, int]] = {name: {} for name in _GAUGES}
         self._reasons: dict[int, Counter[str]] = {}
@@ -101,12 +104,12 @@ class Sum:
             sums = numbers[name]
             for place, value in nonzero(name):
                 sums[place] += value
-        highest = numbers["p99_us"]
-        logs = numbers["weighted"]
-        timed = numbers["timed"]
-        latencies = zip(places, columns["requests"], columns["p50_us"], columns["p99_us"], strict=True)
-        for place, calls, p50_us, p99_us in latencies:
-            if p50_us:
+        for count, p50, p99 in LATENCIES:
+            highest = numbers[p99]
+            logs = numbers[p50]
+            timed = numbers[f"timed {count}"]
+            latencies = zip(places, columns[count], columns[p50], columns[p99], strict=True)
+            for place, calls, p50_us, p99_us in compress(latencies, columns[p50]):
                 logs[place] += weighted_log(calls, p50_us)
                 timed[place] += calls
                 if p99_us > highest[place]:
@@ -142,7 +145,8 @@ class Sum:
             if max(columns[name]) > TOTAL_MAX:
                 columns[name] = [min(total, TOTAL_MAX) for total in columns[name]]
         columns["source"], columns["destination"] = zip(*pairs, strict=True)
-        columns["p50_us"] = list(map(mean_us, columns["weighted"], columns["timed"], strict=False))
+        for count, p50, _ in LATENCIES:
+            columns[p50] = list(map(mean_us, columns[p50], columns[f"timed {count}"], strict=False))
         columns["by_caller"] = list(map(bool, columns["by_caller"]))
         columns["rerouted"] = [()] * len(pairs)
         reasons = (self._reasons[at].items() if at in self._reasons else () for at in places)

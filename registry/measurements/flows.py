@@ -4,6 +4,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import compress
 from typing import Any, NamedTuple
 
 from weft.protocol.instance_states import State
@@ -45,7 +46,7 @@ TOTAL_MAX = 2**53  # caps sums of absurd reports at the largest exact JSON integ
 
 class Figures(NamedTuple):
     """The statistics of a flow. A call counts in at most one of `errors`, `refused` and `given_up`. `open`,
-    `waiting`, `stalled` and `queued` are gauges, read at the end of the time span."""
+    `waiting`, `stalled` and `queued` are gauges, read at the end of the time span. So are the last three."""
 
     requests: int = 0
     errors: int = 0
@@ -65,10 +66,21 @@ class Figures(NamedTuple):
     queued: int = 0
     handed_back: int = 0
     slow: int = 0  # took far longer than usual, however they ended; only pairs of services have this
+    # The waits on TCP connections: see `waits.py`. Only pairs of services have them.
+    waits: int = 0  # those that were answered
+    wait_p50_us: int = 0
+    wait_p99_us: int = 0
+    open_waits: int = 0
+    longest_wait_ms: int = 0
+    unusual_waits: int = 0  # the blocked connections, if they are far more than usual
 
     @property
     def bad(self) -> int:
         return self.errors + self.given_up
+
+    @property
+    def has_waits(self) -> bool:
+        return bool(self.waits or self.open_waits or self.unusual_waits)
 
     @property
     def calls(self) -> Calls:
@@ -77,6 +89,9 @@ class Figures(NamedTuple):
 
 
 NO_FIGURES = Figures()
+WAIT_FIELDS = Figures._fields[Figures._fields.index("waits") :]
+LATENCIES = ("requests", "p50_us", "p99_us"), ("waits", "wait_p50_us", "wait_p99_us")
+"""The fields of Figures with a count, and with its median and its p99."""
 
 
 class Flow(NamedTuple):
@@ -142,12 +157,16 @@ class Traffic:
     reports: Reports | None = None
     # The successful calls that intentions forbid. They are in no flow, because a sidecar can make them up.
     forbidden: Mapping[Pair, int] = field(default_factory=dict)
+    blocked: Mapping[Pair, float] = field(default_factory=dict)  # see `waits.py`; the history omits it
 
     def total(self, flows: Sequence[Flow]) -> Figures:
         flows = [flow for flow in flows if flow.figures is not NO_FIGURES]
         if len(flows) <= 1 or not self.links:
             return merge_figures([flow.figures for flow in flows])
         figures = to_figures(Tally.merge(self.links[flow.source, flow.destination].calls for flow in flows))
+        if tcp := [flow.figures for flow in flows if flow.figures.has_waits]:
+            merged = merge_figures(tcp)
+            figures = figures._replace(**{name: getattr(merged, name) for name in WAIT_FIELDS})
         return figures._replace(given_up=sum(flow.figures.given_up for flow in flows))
 
 
@@ -155,13 +174,17 @@ def merge_figures(parts: Sequence[Figures]) -> Figures:
     """Merges figures without histograms: p50 is the geometric mean weighted by calls, p99 the maximum."""
     if len(parts) <= 1:
         return parts[0] if parts else NO_FIGURES
-    requests, errors, refused, p50s, p99s, reasons, *others = zip(*parts, strict=True)
-    weighted_sum = sum(map(weighted_log, requests, p50s, strict=False))
-    p50_us = mean_us(weighted_sum, sum(n for n, p50 in zip(requests, p50s, strict=True) if p50))
-    all_reasons = dict(sum(map(Counter, filter(None, reasons)), Counter[str]()))
-    return Figures(
-        sum(requests), sum(errors), sum(refused), p50_us, max(p99s), all_reasons, *map(sum, others)
-    )
+    columns = dict(zip(Figures._fields, zip(*parts, strict=True), strict=True))
+    reasons = dict(sum(map(Counter, filter(None, columns.pop("reasons"))), Counter[str]()))
+    merged = {name: sum(column) for name, column in columns.items()}
+    for count, p50, p99 in LATENCIES:
+        timed = list(compress(columns[count], columns[p50]))
+        merged[p50] = mean_us(
+            sum(map(weighted_log, timed, filter(None, columns[p50]), strict=True)), sum(timed)
+        )
+        merged[p99] = max(columns[p99])
+    merged["longest_wait_ms"] = max(columns["longest_wait_ms"])
+    return Figures(**merged, reasons=reasons)
 
 
 def weighted_log(requests: int, p50_us: int) -> float:
@@ -226,7 +249,7 @@ def _sum_rows(rows: Sequence[Row], level: Level | None) -> Tally:
     return tally
 
 
-def _sum_batches[K: (Edge, Part)](
+def sum_batches[K: (Edge, Part)](
     batches: Iterable[Batch[K]], levels: Mapping[K, Level], wanted: Callable[[K], bool]
 ) -> Steps[dict[K, Tally]]:
     rows_of: dict[K, list[Row]] = {key: [] for key in levels if wanted(key)}
@@ -264,7 +287,7 @@ def sum_parts(
     Returns the values for `Traffic.instances`, `refused_hosts`, `ejected` and `states`.
     """
     kinds = INSTANCE, TROUBLE, HOST
-    tallies = yield from _sum_batches(reports.parts, reports.open_parts, lambda part: part.kind in kinds)
+    tallies = yield from sum_batches(reports.parts, reports.open_parts, lambda part: part.kind in kinds)
     instances = []
     ejected = {}
     states = sum_states(reports.open_parts)
@@ -312,7 +335,7 @@ def busiest(calls: Mapping[Pair, int]) -> dict[Pair, int]:
 def sum_forbidden(reports: Reports) -> Steps[dict[Pair, int]]:
     """Returns the value for `Traffic.forbidden`. Both sides may report a call, so the higher count wins."""
     sides = {FORBIDDEN_IN: Counter[Pair](), FORBIDDEN_OUT: Counter[Pair]()}
-    tallies = yield from _sum_batches(reports.parts, {}, lambda part: part.kind in sides)
+    tallies = yield from sum_batches(reports.parts, {}, lambda part: part.kind in sides)
     for part, tally in tallies.items():
         sides[part.kind][part.name, part.service] = min(tally.ended, TOTAL_MAX)
     return busiest(sides[FORBIDDEN_IN] | sides[FORBIDDEN_OUT])
@@ -320,13 +343,13 @@ def sum_forbidden(reports: Reports) -> Steps[dict[Pair, int]]:
 
 def sum_by_route(reports: Reports, service: str) -> Steps[dict[Edge, Tally]]:
     """Sums the calls to the service for each edge, as its callers report them."""
-    return _sum_batches(
+    return sum_batches(
         reports.calls, reports.open_calls, lambda edge: edge.destination == service and not edge.inbound
     )
 
 
 def sum_by_method(reports: Reports, service: str) -> Steps[dict[Part, Tally]]:
-    return _sum_batches(
+    return sum_batches(
         reports.parts,
         reports.open_parts,
         lambda part: part.service == service and part.kind == METHOD and not is_path(part.name),

@@ -8,7 +8,7 @@ from collections.abc import Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from .tally import CHECK_FAILED, Edge, Key, Part, Tally
+from .tally import CHECK_FAILED, LONG_WAIT, Edge, Key, Part, Tally
 
 LATE_S = 3  # a sample may be this late, because followers forward samples only once a second
 STALL_S = 5  # waiting calls count as stalled if no call with the same `Key.group` is answered for this long
@@ -166,8 +166,12 @@ class Gauges:
         sums: dict[Key, tuple[int, int]] = {}
         for _, gauges in self._samples.values():
             for key, gauge in gauges.items():
-                had = sums.get(key)
-                sums[key] = (had[0] + gauge[0], had[1] + gauge[1]) if had else gauge
+                if (had := sums.get(key)) is None:
+                    sums[key] = gauge
+                elif isinstance(key, Part) and key.kind == LONG_WAIT:  # an age, and no count
+                    sums[key] = max(had, gauge)
+                else:
+                    sums[key] = had[0] + gauge[0], had[1] + gauge[1]
         edges: dict[Edge, Level] = {}
         parts: dict[Part, Level] = {}
         for key, (open_calls, waiting) in sums.items():

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from .flows import Figures, Flow, Pair, Steps, to_figures
 from .history import HOUR_S, PAIRS_MAX, STEP_S
 from .tally import INSTANCE, TROUBLE, Edge, Part, Tally
-from .verdict import SLOW, Health, failure_level
+from .verdict import SLOW, Health, failure_level, is_blocked
 from .window import Span
 
 CALM_STEPS = 6  # a period of failures ends after this many healthier 10 s intervals
@@ -27,7 +27,9 @@ class _FailurePeriod:
     is_over: bool = False  # the failures have ended, but a query that covers them still needs `since_s`
 
     def count(self, figures: Figures) -> None:
-        if bad := max(figures.bad + figures.stalled, figures.slow):
+        if bad := max(
+            figures.bad + figures.stalled, figures.slow, figures.unusual_waits * is_blocked(figures)
+        ):
             self.calls += self.clean_calls + figures.requests + figures.stalled
             self.bad += bad
             self.clean_calls = 0

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 
 from .flows import Flow
 from .reasons import APP_UNREACHABLE, CONNECT_FAILED, FAULT, NO_INSTANCE
-from .verdict import NOTABLE, failure_level, is_slow
+from .verdict import NOTABLE, failure_level, is_blocked, is_slow
 
 _NOT_REACHED = (FAULT, NO_INSTANCE, CONNECT_FAILED, APP_UNREACHABLE, "app_unhealthy")
 """Calls that fail for these reasons never reach the application, so its upstreams are not the cause."""
@@ -13,7 +13,7 @@ _NOT_REACHED = (FAULT, NO_INSTANCE, CONNECT_FAILED, APP_UNREACHABLE, "app_unheal
 
 def failure_origins(flows: Iterable[Flow]) -> set[str]:
     """Returns the unhealthy services in which failures originate. A service only passes failures on if its
-    own outbound calls hang, or if enough of them fail or are slow to explain half of its failures.
+    own outbound calls hang or block, or if enough of them fail or are slow to explain half of its failures.
 
     A service that is only slow is an origin if another one's failures lead to it."""
     sick = [
@@ -36,7 +36,9 @@ def failure_origins(flows: Iterable[Flow]) -> set[str]:
         own = [flow for name in sorted(answered_by[service]) for flow in sent.get(name, ())]
         passed_on = sum(map(_failure_count, own))
         surplus[service] = count - passed_on
-        is_explained = 2 * passed_on >= count or any(flow.figures.stalled for flow in own)
+        is_explained = 2 * passed_on >= count or any(
+            flow.figures.stalled or is_blocked(flow.figures) for flow in own
+        )
         if is_explained and 2 * unreached[service] < count:
             blames[service] = max(own, key=_failure_count).destination
     origins = (received.keys() - blames.keys()) | _worst_of_cycles(blames, surplus)
@@ -53,7 +55,7 @@ def _with_blamed(services: set[str], blames: Mapping[str, str]) -> set[str]:
 
 
 def _failure_count(flow: Flow) -> int:
-    return max(flow.figures.bad + flow.figures.stalled, flow.figures.slow)
+    return max(flow.figures.bad + flow.figures.stalled, flow.figures.slow, flow.figures.unusual_waits)
 
 
 def _worst_of_cycles(blames: Mapping[str, str], surplus: Mapping[str, int]) -> set[str]:

@@ -66,6 +66,7 @@ from .wire import (
     parse_method_callers,
     parse_sidecar_calls,
     parse_sidecar_parts,
+    parse_sidecar_waits,
 )
 
 PAIRS_MAX = 65_536  # the size at which a cache in `CatalogCache` is cleared
@@ -202,6 +203,10 @@ class Reporter:
                 report.parts.append((Part(QUEUE, self.service, self.instance, edge.source), gauge))
         if message.instances:
             report.parts.extend(self._upstream_failures(state, message, report.calls))
+        if message.waits:  # last, so that they crowd no other gauge out of the sample
+            report.parts.extend(
+                parse_sidecar_waits(message, self.service, partial(self.attribute_edge, state)).items()
+            )
         return report
 
     def _method_calls(self, state: State, methods: Sequence[Measurement]) -> Counted:

@@ -68,8 +68,11 @@ class Edge(NamedTuple):
         return self[:3]
 
 
-PART_KINDS = "instance", "method", "trouble", "host", "unreachable", "fault", "forbidden-in", "forbidden-out"
-INSTANCE, METHOD, TROUBLE, HOST, UNREACHABLE, FAULT, FORBIDDEN_IN, FORBIDDEN_OUT = PART_KINDS
+PART_KINDS = (
+    "instance", "method", "trouble", "host", "unreachable", "fault", "forbidden-in", "forbidden-out", "wait",
+    "long-wait",
+)  # fmt: skip
+INSTANCE, METHOD, TROUBLE, HOST, UNREACHABLE, FAULT, FORBIDDEN_IN, FORBIDDEN_OUT, WAIT, LONG_WAIT = PART_KINDS
 QUEUE = "queue"
 STATE_KINDS = {f"state:{code}": state for code, state in REPORTED.items()}
 CHECK_FAILED = f"state:{State.CHECK_FAILED}"
@@ -86,6 +89,9 @@ class Part(NamedTuple):
     `source` that wait for a request slot at an instance of `service`. FAULT counts the requests that a fault
     hit. FORBIDDEN_IN and FORBIDDEN_OUT count the calls from `name` to `service` that succeeded although the
     intentions forbid them, as the called side and the caller report them.
+
+    WAIT counts the waits on the TCP connections from `name` to `service`, as if they were calls. LONG_WAIT
+    has milliseconds: in `ended` those spent in long waits, and in `open` the age of the oldest open wait.
     """
 
     kind: str

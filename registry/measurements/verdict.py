@@ -24,6 +24,7 @@ NOTABLE = 0.01  # the share of bad calls at which a flow is degraded
 FAILING = 0.05  # the share at which it is failing
 SLOW = 0.25  # the share of slow calls at which a flow is degraded
 SLOW_CALLS_MIN = 10
+BLOCKED_MIN = 3  # fewer unusual waits only rank an edge, because they may be a new worker or one long query
 
 
 class Health(IntEnum):
@@ -171,13 +172,18 @@ def dead_ends(flow: Flow, is_known: Callable[[str], bool]) -> Sequence[str]:
 
 
 def failure_level(figures: Figures) -> Health | None:
-    if not (figures.bad or figures.stalled or figures.slow):  # nearly all flows, several times in each step
+    # Nearly all flows end here, several times in each step.
+    if not (figures.bad or figures.stalled or figures.slow or figures.unusual_waits):
         return None
     calls = figures.calls
     failed = calls.share(FAILED).value
     if calls.hung or failed >= FAILING:
         return Health.FAILING
-    return Health.DEGRADED if failed >= NOTABLE or is_slow(figures) else None
+    return Health.DEGRADED if failed >= NOTABLE or is_slow(figures) or is_blocked(figures) else None
+
+
+def is_blocked(figures: Figures) -> bool:
+    return figures.unusual_waits >= BLOCKED_MIN
 
 
 def is_slow(figures: Figures, share: float = SLOW) -> bool:
@@ -234,6 +240,8 @@ def explain_health(
         facts.append("new calls are denied")
     elif figures.stalled:
         facts.append(f"{_format_calls(figures.waiting)} waiting, and no answer comes")
+    if is_blocked(figures):
+        facts.append(f"{figures.unusual_waits:,} connections wait long for answers, far more than usual")
     for verb in sorted(counts, key=lambda verb: verb != first):
         count, detail = counts[verb]
         if count > 0:

@@ -26,8 +26,10 @@ from .tally import (
     FAULT,
     FINE,
     HOST,
+    LONG_WAIT,
     METHOD,
     PART_KINDS,
+    WAIT,
     Edge,
     Key,
     Part,
@@ -180,6 +182,24 @@ def parse_sidecar_parts(message: Measurements, service: str) -> Parts:
     if faults := message.faults:
         for name in islice(faults, PARTS_MAX):
             yield _parse_part(FAULT, service, name), Tally(min(faults[name], COUNT_MAX))
+
+
+def parse_sidecar_waits(message: Measurements, service: str, credit: Credit) -> dict[Part, Tally]:
+    """Sums a sidecar's waits by destination, for edges that `credit` allows. Raises InvalidMeasurement."""
+    _require(len(message.waits) <= CALLS_MAX, f"more than {CALLS_MAX} targets with waits in one message")
+    parts: dict[Part, Tally] = {}
+    for waits in message.waits:
+        edge = _sidecar_edge(service, Measurement.SIDE_OUTBOUND, waits.peer, "", waits.target)
+        fine = _parse_fine(waits.fine_latency, waits.fine_first)
+        if credit(edge) is not None:
+            answered = parts.setdefault(Part(WAIT, edge.destination, service), Tally())
+            answered.ended = min(answered.ended + sum(FINE.unpack(fine)), COUNT_MAX)
+            answered.fine += fine
+            answered.open += waits.open
+            times = parts.setdefault(Part(LONG_WAIT, edge.destination, service), Tally())
+            times.ended = min(times.ended + waits.long_ms, COUNT_MAX)
+            times.open = min(max(times.open, waits.longest_ms), COUNT_MAX)
+    return parts
 
 
 def parse_method_callers(method: Measurement, service: str, skipped: Container[str] = ()) -> Counted:

@@ -26,6 +26,7 @@ from ..measurements.last_calls import LastCalls
 from ..measurements.onsets import Onsets, first_bad_reports
 from ..measurements.tally import Edge, Part
 from ..measurements.usual_latency import UsualLatency
+from ..measurements.waits import UsualWaits, sum_waits
 from ..measurements.window import SPAN_S, Window
 from ..replica.slicing import run_in_slices
 
@@ -67,6 +68,7 @@ class TrafficStore:
         self._with_causes = with_causes
         self._onsets = Onsets(), Onsets()  # one for flows, one for instances
         self._usual_latency = UsualLatency()
+        self._usual_waits = UsualWaits()
         self._recorded_s = now_s  # the history ends here
         self._left_out: dict[int, LeftOut] = {}  # by second
         self._readings: dict[Hashable, CachedTraffic] = {}  # oldest first
@@ -111,6 +113,7 @@ class TrafficStore:
         yield from self._onsets[0].record(step.flows, step.since_s, began)
         yield from self._onsets[1].record(step.instances, step.since_s, began, step.ejected)
         yield from self._usual_latency.record(step.flows, until_s)
+        yield from self._usual_waits.record(step.blocked, until_s)
         explained = []
         for flow in step.flows:
             explained.append(self._with_causes(flow))
@@ -259,7 +262,12 @@ class TrafficStore:
         flows, links = yield from sum_reports(
             reports, self._usual_latency.slow_above_s, with_links=with_links
         )
+        waits = yield from sum_waits(reports, span_s)
+        flows = yield from self._usual_waits.add_to(flows, waits)
+        blocked = {pair: own.blocked for pair, own in waits.items()}
         parts = yield from sum_parts(reports)
         forbidden = yield from sum_forbidden(reports)
         kept_reports = reports if with_links else None
-        return Traffic(since_s, until_s, span_s, left_out, flows, *parts, links, kept_reports, forbidden)
+        return Traffic(
+            since_s, until_s, span_s, left_out, flows, *parts, links, kept_reports, forbidden, blocked
+        )

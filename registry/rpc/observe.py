@@ -137,7 +137,7 @@ class ObserveStream:
 
     async def _record_measurements(self, batch: pb.Measurements) -> None:
         count = count_calls(batch) + len(batch.methods) + len(batch.instances) + len(batch.refused_hosts)
-        await self._throttle(count)
+        await self._throttle(count + len(batch.waits))
         state = self._log.view()
         report = self._reporter.read(state, batch)
         self._update_series_count(sum(edge.inbound for edge, _ in report.calls))

@@ -5,11 +5,11 @@ The meter scans every series and open call once a period, so the switch does no 
 
 import struct
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 
 from weft.kernel.outcomes import OUTSIDE, SUCCESSES
-from weft.pb.mesh.v1.observe_pb2 import Ended, InstanceTrouble, Measurement, Measurements, Pace
+from weft.pb.mesh.v1.observe_pb2 import Ended, InstanceTrouble, Measurement, Measurements, Pace, Waits
 from weft.protocol.instance_states import Rank, State
 
 from ..telemetry.counters import INJECTED
@@ -49,6 +49,7 @@ class LoadMeter:
     def __init__(self, telemetry: Telemetry) -> None:
         self._telemetry = telemetry
         self._previous: dict[CallLabels, Series] = {}
+        self._previous_waits: dict[CallLabels, Series] = {}
         self._refused = 0
         self._injected = Counter[str]()
         self._trouble_reports_left = 0
@@ -69,6 +70,7 @@ class LoadMeter:
             instances=_failing_instances(recent, gauges),
             refused_hosts=recent.refused_hosts,
             faults=self._new_injections(),
+            waits=self._measure_waits(gauges),
         )
         if methods:
             message.grpc_only_callers = "\n".join(_grpc_only_callers(message.calls, methods))
@@ -86,6 +88,23 @@ class LoadMeter:
             self._trouble_reports_left = TROUBLE_REPORTS
         is_due = wanted == Pace.PATHS_ALWAYS or (wanted and self._trouble_reports_left)
         return rows[: max(0, OPERATION_ROWS_MAX - taken)] if is_due else []
+
+    def _measure_waits(self, gauges: Gauges) -> Iterator[Waits]:
+        for call, series in self._telemetry.all_waits.items():
+            before = self._previous_waits.get(call) or Series(call)
+            if before.totals() != series.totals() or call in gauges.open_waits:
+                self._previous_waits[call] = series.copy()
+                delta = series.delta_since(before)
+                first, fine = _pack_histogram(delta.fine)
+                yield Waits(
+                    peer=call.destination,
+                    target=call.target,
+                    fine_latency=fine,
+                    fine_first=first,
+                    long_ms=delta.long_wait_ms,
+                    open=gauges.open_waits[call],
+                    longest_ms=round(gauges.longest_wait_s.get(call, 0.0) * 1000),
+                )
 
     def _new_injections(self) -> Mapping[str, int]:
         if INJECTED not in self._telemetry.all_counts:
@@ -211,15 +230,14 @@ def _encode_outcomes(delta: Series, open_calls: int, waiting: int) -> bytes:
 
 
 def _to_measurement(delta: Series, open_calls: int, waiting: int) -> Measurement:
-    fine = _trim_zeros(list(delta.fine))
-    first = next((at for at, count in enumerate(fine) if count), 0)
+    first, fine = _pack_histogram(delta.fine)
     return Measurement(
         side=_SIDES[delta.call.direction],
         ended=[_outcome_to_proto(outcome) for outcome in delta.outcomes()],
         latency_sum_s=max(0.0, delta.sum_s),
         injected=delta.injected,
         reasons=delta.reasons,
-        fine_latency=struct.pack(f"<{len(fine) - first}I", *fine[first:]),
+        fine_latency=fine,
         fine_first=first,
         given_up=delta.given_up,
         open=open_calls,
@@ -256,7 +274,10 @@ def _outcome_to_proto(outcome: StatusCount) -> Ended:
     return Ended(status_class=number, grpc_status=outcome.grpc_status, requests=outcome.requests)
 
 
-def _trim_zeros(buckets: list[int]) -> list[int]:
+def _pack_histogram(fine: list[int]) -> tuple[int, bytes]:
+    """Returns the first bucket that is in use, and the buckets from there to the last one in use."""
+    buckets = list(fine)
     while buckets and not buckets[-1]:
         buckets.pop()
-    return buckets
+    first = next((at for at, count in enumerate(buckets) if count), 0)
+    return first, struct.pack(f"<{len(buckets) - first}I", *buckets[first:])

@@ -61,6 +61,7 @@ from .rows import RowListeners, find_pin
 from .service_health import ServiceHealth
 from .sidecar_pool import SidecarPool
 from .target_pool import TargetPool
+from .tcp import TcpDownstream
 from .timers import Timers
 from .tls_layer import HANDSHAKE_S
 from .upstream import Upstream as UpstreamConnection
@@ -515,6 +516,9 @@ class Engine:
         exchanges = self._caller_exchanges()
         now = self._clock.monotonic()
         open_streams.collect_gauges(exchanges, now, self.telemetry.recent.methods, gauges)
+        for caller in self._downstreams():
+            if isinstance(caller, TcpDownstream) and not caller.closing:
+                caller.add_open_wait(now, gauges)
         for tunnel in (conn for port in self._app_ports.managers() for conn in port.tunnels()):
             gauges.tunnels["idle" if tunnel.is_idle_tunnel else "busy"] += 1
         for target, pool in self.pools.items():

@@ -3,10 +3,16 @@
 
 The stream uses the pooled mTLS connection, so identity and intentions are checked before a byte reaches the
 application. Flow control applies as usual. A half-close becomes END_STREAM, and a reset RST_STREAM.
+
+The caller's sidecar times each *wait*, from the client's latest bytes to the server's next ones. So a
+greeting, a pushed message, an idle connection and an upload that still flows are no waits.
 """
 
 import asyncio
-from typing import TYPE_CHECKING, cast
+from bisect import bisect_left
+from typing import TYPE_CHECKING, Final, cast
+
+from weft.telemetry.histogram import FINE_BOUNDS_S
 
 from ..h2.block import NO_EXTRA
 from ..h2.errors import ErrorCode
@@ -18,7 +24,7 @@ from ..policy import proxy_protocol
 from ..policy.proxy_protocol import ENDS, Addresses
 from ..policy.tunnels import TunnelCleaner
 from ..telemetry.counters import TCP_BYTES
-from ..telemetry.stats import CallLabels, Count
+from ..telemetry.stats import CallLabels, Count, Direction, Gauges, Series
 from .downstream import DRAIN_ANNOUNCED, Downstream
 from .exchange import Exchange, Plan, cancel_upstream
 from .http1_downstream import Http1Downstream
@@ -34,6 +40,9 @@ if TYPE_CHECKING:
 
 _OK = Message(response_head(((b":status", b"200"),)), NO_EXTRA, b"1.1")
 _UNCOUNTED = Count(())  # stands for the counters of bytes until the call is known
+_UNTIMED = Series(CallLabels(Direction.OUTBOUND, "", ""))  # likewise for the waits, and for inbound ones
+LONG_WAIT_S: Final[float] = 0.25  # far above a usual query, and below the usual time-outs for locks
+OPEN_WAIT_S: Final[float] = 1.0  # an unanswered wait shows from this age on, as an open call does
 
 
 def byte_counters(telemetry: Telemetry, call: CallLabels) -> tuple[Count, Count]:
@@ -61,7 +70,7 @@ def connect_message(authority: bytes) -> Message:
 class TcpDownstream(Http1Downstream):
     """A caller's connection whose bytes are forwarded unparsed."""
 
-    __slots__ = ("read_count", "write_count")
+    __slots__ = ("asked_at", "counted_until", "expects_answers", "read_count", "waits", "write_count")
 
     def __init__(self, outbox: Outbox, manager: ConnectionManager) -> None:
         super().__init__(outbox, manager)
@@ -69,6 +78,12 @@ class TcpDownstream(Http1Downstream):
         self.present_until = NEVER  # TCP delivers what a caller has written before it closed
         self.read_count: Count = _UNCOUNTED
         self.write_count: Count = _UNCOUNTED
+        self.waits: Series = _UNTIMED
+        self.asked_at: float = NEVER  # when the open wait began
+        self.counted_until: float = NEVER  # `long_wait_ms` has that wait up to here
+        # False once the client has gone on after a long silence. Such bytes need no answer, as with a stream
+        # of logs or an acknowledgement, so a later silence proves nothing.
+        self.expects_answers = True
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -86,15 +101,47 @@ class TcpDownstream(Http1Downstream):
         if self.message.head.plan is not None:
             call = cast(Plan, self.message.head.plan).series.call
             self.read_count, self.write_count = byte_counters(self.manager.telemetry, call)
+        exchange = cast("Exchange | None", self.streams.get(self.sid))
+        if exchange is not None and exchange.plan.series.call.direction is Direction.OUTBOUND:
+            self.waits = self.manager.telemetry.waits(exchange.plan.series.call)
         self.outbox.flush()
 
     def data_received(self, data: bytes) -> None:
         self.read_count.value += len(data)
         super().data_received(data)
+        now: float = self.outbox.now
+        if now - self.asked_at >= OPEN_WAIT_S:
+            self.expects_answers = False
+        self.asked_at = now
+        self.counted_until = now
 
     def write(self, data: bytes) -> None:
         self.write_count.value += len(data)
         super().write(data)
+        if data and self.asked_at != NEVER:  # after the write, so that the client does not wait for this
+            self._end_wait(self.outbox.now)
+
+    def _end_wait(self, now: float) -> None:
+        waited_s: float = now - self.asked_at
+        self.asked_at = NEVER
+        self.waits.requests += 1
+        self.waits.sum_s += waited_s
+        self.waits.fine[bisect_left(FINE_BOUNDS_S, waited_s)] += 1
+        if waited_s >= LONG_WAIT_S and self.expects_answers:
+            self._count_long_wait(now)
+
+    def _count_long_wait(self, now: float) -> None:
+        if now > self.counted_until:
+            self.waits.long_wait_ms += round((now - self.counted_until) * 1000)
+            self.counted_until = now
+
+    def add_open_wait(self, now: float, gauges: Gauges) -> None:
+        """Adds the connection's wait, if an answer is due. None is due from a target that has never given
+        one, from a server that has closed its side, or to a client that does not read."""
+        is_due = self.expects_answers and self.waits.requests > 0 and not (self.response_done or self.paused)
+        if is_due and now - self.asked_at >= OPEN_WAIT_S and self.waits is not _UNTIMED:
+            self._count_long_wait(now)
+            gauges.add_waits(self.waits.call, 1, now - self.asked_at)
 
     def _write_head(self, encoded: bytes, end: int, parts: list[bytes]) -> None:
         """Opens the tunnel on a 2xx. Any other status resets the connection: that is as near as TCP gets to

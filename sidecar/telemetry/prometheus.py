@@ -14,7 +14,7 @@ from weft.telemetry.histogram import BOUNDS_S
 from weft.telemetry.process_metrics import process_families, read_usage
 
 from .counters import EVENTS
-from .stats import CallLabels, Direction, Series, Telemetry
+from .stats import CallLabels, Direction, Gauges, Series, Telemetry
 
 SLICE_SERIES = 32  # series to render before yielding to the event loop; about 1 ms for histograms
 _GZIP = 16 + zlib.MAX_WBITS
@@ -79,7 +79,7 @@ class Exposition:
 
 
 def _request_metrics(telemetry: Telemetry) -> Iterator[Family]:
-    telemetry.collect_gauges()  # called only to update the byte counters of open streams
+    gauges = telemetry.collect_gauges()  # first, because it also updates the counters of open streams
     labels = CallLabels._fields
     exemplars = telemetry.exemplars
     rows = [((call.direction.value, *call[1:]), series) for call, series in telemetry.all_series.items()]
@@ -152,6 +152,40 @@ def _request_metrics(telemetry: Telemetry) -> Iterator[Family]:
             (call, Histogram(BOUNDS_S, series.histogram(), series.sum_s, exemplars.get(series.call, {})))
             for call, series in rows
         ),
+    )
+    yield from _wait_metrics(telemetry, gauges)
+
+
+def _wait_metrics(telemetry: Telemetry, gauges: Gauges) -> Iterator[Family]:
+    labels = CallLabels._fields
+    rows = [((call.direction.value, *call[1:]), series) for call, series in telemetry.all_waits.items()]
+    yield Family(
+        "weft_tcp_wait_seconds",
+        "histogram",
+        "From a TCP client's latest bytes to the server's next ones.",
+        labels,
+        ((call, Histogram(BOUNDS_S, series.histogram(), series.sum_s, {})) for call, series in rows),
+    )
+    yield Family(
+        "weft_tcp_long_wait_seconds_total",
+        "counter",
+        "Time in waits of 250 ms or more, open ones included. Its rate is the number of blocked connections.",
+        labels,
+        ((call, series.long_wait_ms / 1000) for call, series in rows),
+    )
+    yield Family(
+        "weft_tcp_open_waits",
+        "gauge",
+        "TCP connections whose client has waited for a second or more.",
+        labels,
+        ((call, gauges.open_waits[series.call]) for call, series in rows),
+    )
+    yield Family(
+        "weft_tcp_longest_open_wait_seconds",
+        "gauge",
+        "The age of the oldest open wait, or 0.",
+        labels,
+        ((call, gauges.longest_wait_s.get(series.call, 0.0)) for call, series in rows),
     )
 
 

@@ -43,7 +43,9 @@ _ID = b"*"
 _WRITING_METHODS = ("POST", "PUT", "PATCH", "DELETE")
 _is_word = re.compile(rb"[A-Za-z._-]{0,24}|v\d\d?").fullmatch
 # The counters of a Series that are zero for most calls.
-RARE_COUNTERS = ("given_up", "request_bytes", "response_bytes", "retries", "failed_mirrors", "handed_back")
+RARE_COUNTERS = (
+    "given_up", "request_bytes", "response_bytes", "retries", "failed_mirrors", "handed_back", "long_wait_ms",
+)  # fmt: skip
 
 
 class Direction(Enum):
@@ -95,6 +97,9 @@ class Series:
     `queued` is the number of inbound calls that now wait for a slot under the concurrency limit.
     `handed_back` counts the attempts that a full instance gave back. They are neither retries nor failures,
     and that instance does not count them as requests.
+
+    A series of `Telemetry.all_waits` counts the waits on TCP connections instead. It has the answered ones in
+    `requests`, `fine` and `sum_s`, and the time that was spent in long ones in `long_wait_ms`.
     """
 
     __slots__ = (
@@ -108,6 +113,7 @@ class Series:
         "given_up",
         "handed_back",
         "injected",
+        "long_wait_ms",
         "queued",
         "reasons",
         "request_bytes",
@@ -138,6 +144,7 @@ class Series:
         self.failed_mirrors = 0
         self.queued = 0
         self.handed_back = 0
+        self.long_wait_ms = 0
 
     def totals(self) -> tuple[float, ...]:
         """A cheap fingerprint that changes whenever the series changes."""
@@ -461,12 +468,18 @@ class Gauges:
         self.open: Counter[Series] = Counter()  # calls that are a second old or more
         self.waiting: Counter[Series] = Counter()  # the open calls whose response has not begun
         self.tunnels: Counter[str] = Counter()  # TCP connections and WebSockets to the application, by state
+        self.open_waits: Counter[CallLabels] = Counter()  # waits on TCP connections, of a second or more
+        self.longest_wait_s: dict[CallLabels, float] = {}  # the age of the oldest of them
         self.states: dict[InstanceId, State] = {}  # only those in REPORTED
         self.unreachable: set[InstanceId] = set()  # the last attempt to connect failed, whatever the state
 
     def add(self, series: Series, open_calls: int, waiting: int) -> None:
         self.open[series] += open_calls
         self.waiting[series] += waiting
+
+    def add_waits(self, call: CallLabels, count: int, longest_s: float) -> None:
+        self.open_waits[call] += count
+        self.longest_wait_s[call] = max(longest_s, self.longest_wait_s.get(call, 0.0))
 
     def add_state(self, instance: InstanceId, code: str) -> None:
         """Records the state that a worker reports for an upstream instance.
@@ -535,6 +548,7 @@ class Telemetry:
 
     def __init__(self) -> None:
         self.all_series: dict[CallLabels, Series] = {}
+        self.all_waits: dict[CallLabels, Series] = {}
         self.all_counts: dict[CounterSpec, dict[tuple[str, ...], Count]] = {}
         self.all_connections: dict[tuple[Direction, str], ConnectionSeries] = {}
         self.all_pools: dict[tuple[str, str], PoolSeries] = {}
@@ -569,8 +583,12 @@ class Telemetry:
             series = self.all_series.get(call) or self.all_series.setdefault(call, Series(call))
         return series
 
+    def waits(self, call: CallLabels) -> Series:
+        """The counters of waits on TCP connections. `call` is that of a series, which bounds them."""
+        return self.all_waits.get(call) or self.all_waits.setdefault(call, Series(call))
+
     def collect_gauges(self) -> Gauges:
-        """Collects the current gauges from every open call. As a side effect, updates the byte counters."""
+        """Collects the current gauges from every open call. As a side effect, updates bytes and waits."""
         gauges = Gauges()
         for add_to in self.gauge_sources:
             add_to(gauges)

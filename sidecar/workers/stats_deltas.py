@@ -57,6 +57,15 @@ class DeltaSource:
                 for series, count in gauges.open.items()
                 if telemetry.all_series.get(series.call) is series
             ],
+            "waits": [
+                [_labels(call), waits.requests, _encode_ended(waits)]
+                for call, series in telemetry.all_waits.items()
+                if (waits := self._series_delta(series))
+            ],
+            "open_waits": [
+                [_labels(call), count, gauges.longest_wait_s[call]]
+                for call, count in gauges.open_waits.items()
+            ],
             "tunnels": dict(gauges.tunnels),
             "recent": self._take_recent_counts(gauges),
             "connections": [self._connection_delta(series) for series in telemetry.all_connections.values()],
@@ -179,6 +188,7 @@ class DeltaMerger:
         self._open: dict[ConnectionSeries, int] = {}
         self._pools: dict[PoolSeries, list[int]] = {}
         self._open_calls: list[Any] = []  # the gauges in the last report
+        self._open_waits: list[Any] = []
         self._open_methods: list[tuple[str, bytes, int, int]] = []
         self._open_paths: list[tuple[str, str, int, int]] = []
         self._tunnels: dict[str, int] = {}
@@ -189,6 +199,11 @@ class DeltaMerger:
     def add(self, report: Report) -> None:
         for counters in report["series"]:
             self._add_series(*counters)
+        for labels, answered, ended in report["waits"]:
+            waits = self._telemetry.waits(self._call(labels))
+            waits.requests += answered
+            _add_ended(waits, ended)
+        self._open_waits = report["open_waits"]
         self._open_calls = report["open"]
         self._tunnels = report["tunnels"]
         self._add_recent(report["recent"])
@@ -204,9 +219,11 @@ class DeltaMerger:
         count_dropped_by_worker(report["log_lines_dropped"])
         for name, labels, count in report["counts"]:
             self._get_counter(name, labels).value += count
-        for (direction, *names), at, *exemplar in report["exemplars"]:
-            call = self._telemetry.series(Direction(direction), *names).call
-            self._telemetry.exemplars.setdefault(call, {})[at] = Exemplar(*exemplar)
+        for labels, at, *exemplar in report["exemplars"]:
+            self._telemetry.exemplars.setdefault(self._call(labels), {})[at] = Exemplar(*exemplar)
+
+    def _call(self, labels: list[str]) -> CallLabels:
+        return self._telemetry.series(Direction(labels[0]), *labels[1:]).call
 
     def clear_gauges(self) -> None:
         """Removes a dead worker's open calls and connections from the gauges."""
@@ -226,6 +243,7 @@ class DeltaMerger:
         self._pools.clear()
         self._tunnels.clear()
         self._open_calls = []
+        self._open_waits = []
         self._open_methods = []
         self._open_paths = []
         self._states = []
@@ -234,6 +252,8 @@ class DeltaMerger:
     def _add_gauges(self, gauges: Gauges) -> None:
         for (direction, *names), *now in self._open_calls:
             gauges.add(self._telemetry.series(Direction(direction), *names), *now)
+        for labels, *now in self._open_waits:
+            gauges.add_waits(self._call(labels), *now)
         for caller, path, *now in self._open_methods:
             gauges.add(self._telemetry.recent.methods.series_for(caller, path), *now)
         for caller, name, *now in self._open_paths:

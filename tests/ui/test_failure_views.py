@@ -64,9 +64,11 @@ def cell(table, row, column):
 def test_pooled_connection_appears_in_graph_and_change_preview(tab, shop):
     visit(tab, shop.ui + "mesh?window=10s")
     label = in_graph(tab, "orders → db: ok").locator(".label")
-    expect(label).to_have_text(re.compile(r"3 connections[1-9][\d.]* k?B"))
+    expect(label).to_have_text(re.compile(r"3 connectionswait [\d.]+ ms"))
     label.click()
-    expect(tab.get_by_label("Details")).to_contain_text(re.compile(r"dbOpen3Bytes[1-9]"))
+    expect(tab.get_by_label("Details")).to_contain_text(
+        re.compile(r"dbWait p50[\d.]+ msWait p99.*Open3Bytes[1-9]")
+    )
     eventually(lambda: any(it["Open"] for it in steps(shop, "db")), "the history has the connection")
     expect(tab.get_by_role("img", name="Open: at most 3,")).to_be_visible()
     tab.get_by_role("button", name="Edit intention").click()

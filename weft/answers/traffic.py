@@ -9,6 +9,20 @@ from .intentions import Coverage, Pair
 HealthState = Annotated[str, Schema("HealthState")]
 
 
+class Waits(TypedDict):
+    """On TCP connections, the times from a client's latest bytes to the server's next ones."""
+
+    Answered: Annotated[int, "The waits that ended with an answer in the window."]
+    P50Ms: Annotated[float, "Of those waits."]
+    P99Ms: Annotated[float, "Of those waits."]
+    Open: Annotated[int, "The waits that have lasted a second or more at the end of the window."]
+    LongestMs: Annotated[int, "The age of the oldest of them."]
+    Unusual: Annotated[
+        int,
+        "The connections in long waits, if they are over three times as many as usual on their edge, or 0.",
+    ]
+
+
 class Figures(TypedDict):
     Requests: Annotated[int, "The calls that ended in the window."]
     RequestsPerSecond: Annotated[float, "Of those calls."]
@@ -37,6 +51,7 @@ class Figures(TypedDict):
     Shed: Annotated[int, "The `Errors` with the reason `overloaded`."]
     RequestBytes: Annotated[int, "The payload of TCP connections, WebSockets and calls of a second or more."]
     ResponseBytes: Annotated[int, "The payload of TCP connections, WebSockets and calls of a second or more."]
+    Waits: NotRequired[Annotated[Waits, "Only for edges and services that have some."]]
 
 
 class Window(Coverage):

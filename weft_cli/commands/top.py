@@ -37,7 +37,7 @@ def command(
     With SERVICE, show only its calls, and its figures for each instance, route and gRPC method.
 
     The table refreshes every two seconds, until Ctrl-C. A row that is not ok names the rule behind its state.
-    Open connections, bytes, retries, ejections and failed mirrors appear below their row.
+    Open connections, TCP waits, bytes, retries, ejections and failed mirrors appear below their row.
 
     \b
     weft top

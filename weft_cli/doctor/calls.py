@@ -8,7 +8,7 @@ from weft.answers.config import Change
 from weft.answers.traffic import CanaryEntry, Graph
 
 from ..views.automatic_steps import is_stuck, stuck_changes
-from ..views.figures import failure_rate, format_failing_since, format_operation
+from ..views.figures import failure_rate, format_failing_since, format_operation, unusual_waits
 from .finding import Finding, format_names, note, problem
 from .remedies import Remedies
 
@@ -19,10 +19,13 @@ LATEST_WINDOW = "5s"
 
 
 def has_outage(graph: Graph) -> bool:
-    """Whether calls to some service hang, or fail in numbers."""
+    """Whether calls to some service hang or block, or fail in numbers."""
     return any(
-        row["State"] in ("failing", "down")
-        and (row["Errors"] + row["GivenUp"] >= BAD_CALLS_MIN or row["Waiting"])
+        unusual_waits(row)
+        or (
+            row["State"] in ("failing", "down")
+            and (row["Errors"] + row["GivenUp"] >= BAD_CALLS_MIN or row["Waiting"])
+        )
         for row in graph["Services"]
         if row["FailingSince"]
     )

@@ -52,6 +52,21 @@ def failure_rate(figures: Figures) -> float:
     return figures["ErrorRate"] + figures["GivenUpRate"]
 
 
+def unusual_waits(figures: Figures) -> int:
+    return figures["Waits"]["Unusual"] if "Waits" in figures else 0
+
+
+def format_waits(figures: Figures) -> list[str]:
+    """Formats the TCP waits, as "wait p50 0.4 ms, p99 2.1 ms" and "5 unanswered for up to 8s"."""
+    waits = figures.get("Waits")
+    parts = []
+    if waits and waits["Answered"]:
+        parts.append(f"wait p50 {format_ms(waits['P50Ms'])}, p99 {format_ms(waits['P99Ms'])}")
+    if waits and waits["Open"]:
+        parts.append(f"{waits['Open']:,} unanswered for up to {format_duration(waits['LongestMs'] // 1000)}")
+    return parts
+
+
 def table_cells(figures: Figures) -> dict[str, str]:
     """Returns the table cells by column heading. Latency is omitted if every call was refused."""
     if not figures["Requests"]:
@@ -73,6 +88,7 @@ def format_activity(figures: Figures) -> str:
     if figures["Open"]:
         waiting = f" ({figures['Waiting']:,} waiting)" if figures["Waiting"] else ""
         parts.append(f"{figures['Open']:,} open{waiting}")
+    parts += format_waits(figures)
     if figures["RequestBytes"] or figures["ResponseBytes"]:
         parts += (
             f"{format_bytes(figures['RequestBytes'])} sent",

@@ -19,6 +19,7 @@ from .figures import (
     format_ms,
     format_percent,
     format_rate,
+    format_waits,
     format_window,
     is_unhealthy,
     refused_hosts,
@@ -187,6 +188,7 @@ def to_dot(graph: Graph) -> str:
         label = f"{rate}\\n{errors} errors\\np99 {format_ms(edge['P99Ms'])}"
         label += f"\\n{format_percent(edge['GivenUpRate'])} given up" if edge["GivenUp"] else ""
         label += f"\\n{edge['Open']} open" if edge["Open"] else ""
+        label += "".join(f"\\n{part}" for part in format_waits(edge))
         width = 1 + 4 * edge["RequestsPerSecond"] / busiest
         colour = {"green": "black", "yellow": "orange"}.get(_colour(edge), "red")
         if refusal := _refusal_state(edge):

@@ -5,7 +5,7 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 from weft.answers.traffic import Arrow, Box, Picture
 from weft.kernel.escape import printable
 
-from .figures import failure_rate, format_percent, format_rate
+from .figures import failure_rate, format_ms, format_percent, format_rate, unusual_waits
 
 NAME_CHARS_MAX = 20  # a longer name does not fit its box
 LABELS_MAX = 40  # in a graph with more edges than this, only unhealthy edges get a label
@@ -92,6 +92,10 @@ def _edge_metric(edge: Arrow) -> str:
         return format_percent(lost)
     if edge["State"] == "forbidden":
         return f"{edge['Forbidden']:,} passed"
+    if edge["State"] == "degraded" and unusual_waits(edge):
+        return f"{unusual_waits(edge):,} blocked"
+    if "Waits" in edge and edge["Waits"]["Answered"]:
+        return f"wait {format_ms(edge['Waits']['P99Ms'])}"
     if not edge["Requests"] and edge["Open"]:
         return f"{edge['Open']} open"
     return format_rate(edge["RequestsPerSecond"])

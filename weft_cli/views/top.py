@@ -2,7 +2,8 @@
 
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from rich.console import Console
@@ -30,12 +31,12 @@ from .figures import (
     refused_hosts,
     state_rank,
     table_cells,
+    unusual_waits,
 )
 from .figures_table import Page, Row, join_lines, render_table
 
 Block = list[Text]  # lines that stay together
 _ORDERS: dict[str, Callable[[Judged], Any]] = {
-    "state": lambda row: (state_rank(row), -failure_rate(row) * is_unhealthy(row), -row["Requests"]),
     "requests": lambda row: -row["Requests"],
     "errors": lambda row: -row["ErrorRate"],
     "given-up": lambda row: -row["GivenUpRate"],
@@ -43,6 +44,14 @@ _ORDERS: dict[str, Callable[[Judged], Any]] = {
     "p99": lambda row: -row["P99Ms"],
 }
 _FIGURES = ("requests", "errors", "given up", "refused", "p50", "p99")
+
+
+def _worst_first(sick: Container[object], row: Judged) -> tuple[float, ...]:
+    """Unusual waits come first within a state. They come before all states if they, or the calls to their
+    caller, are not ok, because the other rows may be only their consequences. `sick` has service names."""
+    waits = unusual_waits(row)
+    is_suspect = waits > 0 and (is_unhealthy(row) or row.get("Source") in sick)
+    return not is_suspect, state_rank(row), -failure_rate(row) * is_unhealthy(row), -waits, -row["Requests"]
 
 
 class _Kind[Entry: Judged](NamedTuple):
@@ -100,10 +109,12 @@ def render_screen(
     ):
         lines += page.wrap_text(note, "yellow")
     sections = [_text_section(page, [*failure_origins(graph)], "bold red")]
+    sick = {row["Name"] for row in graph["Services"] if row["FailingSince"]}
+    orders = _ORDERS | {"state": partial(_worst_first, sick)}
 
     def add_table[Entry: Judged](kind: _Kind[Entry], entries: Sequence[Entry]) -> None:
         if entries:
-            order = kind.names if sort == "name" else _ORDERS[sort]
+            order = kind.names if sort == "name" else orders[sort]
             sections.append(_table(page, kind, sorted(entries, key=order), graph, height))
 
     if by_service:

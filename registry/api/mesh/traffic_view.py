@@ -142,7 +142,7 @@ class TrafficView:
 
     def rates(self, figures: Figures) -> answers.Figures:
         requests = figures.requests
-        return {
+        rates: answers.Figures = {
             "Requests": requests,
             "RequestsPerSecond": round(requests / self.traffic.span_s, 3),
             "Errors": figures.errors,
@@ -165,6 +165,16 @@ class TrafficView:
             "HandedBack": figures.handed_back,
             "Shed": figures.reasons.get(OVERLOADED, 0),
         }
+        if figures.has_waits:
+            rates["Waits"] = {
+                "Answered": figures.waits,
+                "P50Ms": figures.wait_p50_us / 1000,
+                "P99Ms": figures.wait_p99_us / 1000,
+                "Open": figures.open_waits,
+                "LongestMs": figures.longest_wait_ms,
+                "Unusual": figures.unusual_waits,
+            }
+        return rates
 
     def coverage(self) -> answers.Window:
         steps = self._aggregator.store.history.steps

@@ -16,6 +16,7 @@ def used() -> Telemetry:
     series.fine[bisect_left(FINE_BOUNDS_S, 0.002)] += 1
     series.sum_s += 0.002
     series.count_refusal("denied")
+    telemetry.waits(series.call).add_ended(series)
     mesh = telemetry.connections(Direction.INBOUND, "mesh")
     mesh.opened = 1
     mesh.count_refusal("untrusted")

@@ -42,6 +42,9 @@ DEBIAN_PACKAGES = {
     "conntrack": "conntrack",
     "ss": "iproute2",
     "tinyproxy": "tinyproxy-bin",
+    "pg_ctlcluster": "postgresql",
+    "redis-server": "redis-server",
+    "redis-cli": "redis-tools",
     "aarch64-linux-gnu-gcc": "crossbuild-essential-arm64",
     "qemu-aarch64-static": "qemu-user-static",
 }

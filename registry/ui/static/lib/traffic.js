@@ -29,7 +29,9 @@ import { badge, button, notice } from "./widgets.js";
  * @property {number} FailedMirrors
  * @property {number} Ejections
  * @property {Record<string, number>} Reasons
+ * @property {Waits} [Waits]
  */
+/** @typedef {Record<"P50Ms" | "P99Ms" | "Open" | "LongestMs" | "Unusual", number>} Waits On TCP connections. */
 /** @typedef {{Kind: string, Name: string, Source: string, Destination: string, Action: string, Change?: number}} Rule */
 /** @typedef {{State: string, Why: string}} Verdict */
 /** @typedef {Figures & Verdict & {Source: string, Destination: string, Rule: Rule | null, Forbidden: number}} Edge */
@@ -60,10 +62,11 @@ export const TONES = {
 };
 
 /**
- * Within one state, a service where failures begin comes first.
- * @param {{State: string} & Onset} subject
+ * Within one state, a service where failures begin comes first, and so do unusual waits.
+ * @param {{State: string, Waits?: Waits} & Onset} subject
  */
-export const rank = (subject) => Object.keys(TONES).indexOf(subject.State) - (subject.Origin ? 0.5 : 0);
+export const rank = (subject) =>
+  Object.keys(TONES).indexOf(subject.State) - (subject.Origin || subject.Waits?.Unusual ? 0.5 : 0);
 
 /** @param {{State: string}} subject */
 export const isSick = (subject) => !["ok", "idle", "unknown"].includes(subject.State);
@@ -126,7 +129,7 @@ export const serviceLink = (name) => (isService(name) ? link("service", { name }
 
 /**
  * @param {string} title
- * @param {Exclude<keyof Figures, "Reasons">} key
+ * @param {Exclude<keyof Figures, "Reasons" | "Waits">} key
  * @param {(value: number) => string} format
  * @returns {Required<Column<Partial<Figures>>>}
  */
@@ -160,6 +163,22 @@ const BYTES = {
     figures.Open ? bytes(Number(BYTES.value(figures))) : h("span", { class: "muted" }, "–"),
 };
 
+/**
+ * @param {string} title
+ * @param {keyof Waits} key
+ * @param {(value: number) => string} format
+ * @returns {Required<Column<Partial<Figures>>>}
+ */
+function waitFigure(title, key, format) {
+  return {
+    title,
+    optional: true,
+    numeric: true,
+    value: ({ Waits }) => Waits?.[key] ?? 0,
+    cell: ({ Waits }) => (Waits?.[key] ? format(Waits[key]) : h("span", { class: "muted" }, "–")),
+  };
+}
+
 export const FIGURES = [
   figure("Requests", "RequestsPerSecond", rate),
   figure("Errors", "ErrorRate", percent),
@@ -167,6 +186,10 @@ export const FIGURES = [
   figure("Refused", "RefusedRate", percent),
   figure("p50", "P50Ms", millis),
   figure("p99", "P99Ms", millis),
+  waitFigure("Wait p50", "P50Ms", millis),
+  waitFigure("Wait p99", "P99Ms", millis),
+  waitFigure("Unanswered", "Open", count),
+  waitFigure("Longest wait", "LongestMs", millis),
   figure("Waiting", "Waiting", count, true),
   figure("Open", "Open", count, true),
   BYTES,

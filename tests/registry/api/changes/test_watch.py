@@ -11,6 +11,7 @@ from registry.measurements.wire import encode_report
 from registry.replica.writer import Writer
 from registry.rollouts.watch import runner as watches
 from sidecar.telemetry.stats import Direction
+from tests.registry.api.mesh.reporting import to, told, waits_at
 from tests.registry.rollouts.canary.simulation import timed
 from tests.support.control_plane.changes import GETS, default, entry, intentions, router
 from weft.kernel.outcomes import OUTSIDE
@@ -133,6 +134,20 @@ async def test_new_route_is_blamed_for_slow_calls_only_if_the_edge_had_none(shop
     number = await shop.apply(ANY, Watch="15s")
     await shop.run(17, lambda: calls("orders/0", 1.5))
     assert await outcome(shop, number) == expected
+
+
+async def test_watch_ignores_the_waits_on_tcp_connections(shop):
+    def calls(**waits):
+        message = told(to("orders", ok=10, seconds=0.02), waits=[waits_at("orders", 99, **waits)])
+        for caller in "web-1", "web-2":
+            shop.deliver(caller, "orders", message)
+            shop.received(GOOD, by=caller)
+
+    await shop.run(31, calls)
+    number = await shop.apply(ANY, Watch="15s")
+    await shop.run(17, lambda: calls(seconds=9, open=10, longest_ms=9000, long_ms=10_000))
+    assert [edge["State"] for edge in (await shop.get("graph"))["Edges"]] == ["degraded"]
+    assert await outcome(shop, number) == "good"
 
 
 async def test_plain_watch_can_accept_far_slower_calls(shop):

@@ -14,7 +14,7 @@ from registry.measurements.tally import Edge
 from registry.observe.aggregator import Aggregator
 from tests.support.control_plane.tallies import tally
 from weft.kernel.outcomes import CANCELLED, GIVEN_UP_S, NO_GRPC_STATUS
-from weft.pb.mesh.v1.observe_pb2 import Ended, InstanceTrouble, Measurement, Measurements
+from weft.pb.mesh.v1.observe_pb2 import Ended, InstanceTrouble, Measurement, Measurements, Waits
 from weft.telemetry.histogram import FINE_BOUNDS_S
 
 _NUMBERS = count(1)
@@ -124,6 +124,14 @@ def to(service, arrives_at="", **fields):
 
 def by(service, **fields):
     return measured(side=Measurement.SIDE_INBOUND, peer=service, **fields)
+
+
+def waits_at(service, answered, arrives_at="", seconds=0.001, **fields):
+    """Waits on TCP connections. The answered ones all took `seconds`."""
+    call = to(service, arrives_at, ok=answered, seconds=seconds)
+    return Waits(
+        peer=service, target=call.target, fine_latency=call.fine_latency, fine_first=call.fine_first, **fields
+    )
 
 
 def trouble(service, service_id, **fields):

@@ -330,6 +330,7 @@ class Measurements(_message.Message):
     GRPC_ONLY_CALLERS_FIELD_NUMBER: _builtins.int
     FAULTS_FIELD_NUMBER: _builtins.int
     SUCCESSES_FIELD_NUMBER: _builtins.int
+    WAITS_FIELD_NUMBER: _builtins.int
     grpc_only_callers: _builtins.str
     """The callers whose admitted calls are all in `methods`, one per line."""
     @_builtins.property
@@ -356,6 +357,8 @@ class Measurements(_message.Message):
     def successes(self) -> Global___Successes:
         """Further `calls`. Only for a server whose Pace has `takes_successes`."""
 
+    @_builtins.property
+    def waits(self) -> _containers.RepeatedCompositeFieldContainer[Global___Waits]: ...
     def __init__(
         self,
         *,
@@ -366,14 +369,61 @@ class Measurements(_message.Message):
         grpc_only_callers: _builtins.str = ...,
         faults: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         successes: Global___Successes | None = ...,
+        waits: _abc.Iterable[Global___Waits] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["successes", b"successes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "faults", b"faults", "grpc_only_callers", b"grpc_only_callers", "instances", b"instances", "methods", b"methods", "refused_hosts", b"refused_hosts", "successes", b"successes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "faults", b"faults", "grpc_only_callers", b"grpc_only_callers", "instances", b"instances", "methods", b"methods", "refused_hosts", b"refused_hosts", "successes", b"successes", "waits", b"waits"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Measurements: _TypeAlias = Measurements  # noqa: Y015
+
+@_typing.final
+class Waits(_message.Message):
+    """The waits on the outbound TCP connections to one target. A wait runs from a client's latest bytes to the
+    server's next ones. Waits are no calls, and nothing that judges a change reads them.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PEER_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    FINE_LATENCY_FIELD_NUMBER: _builtins.int
+    FINE_FIRST_FIELD_NUMBER: _builtins.int
+    LONG_MS_FIELD_NUMBER: _builtins.int
+    OPEN_FIELD_NUMBER: _builtins.int
+    LONGEST_MS_FIELD_NUMBER: _builtins.int
+    peer: _builtins.str
+    """these two as in Measurement"""
+    target: _builtins.str
+    fine_latency: _builtins.bytes
+    """the answered waits; these two as in Measurement"""
+    fine_first: _builtins.int
+    long_ms: _builtins.int
+    """the time since the last message that was spent in long waits, open ones too"""
+    open: _builtins.int
+    """waits that are open now, and have been for a second or more"""
+    longest_ms: _builtins.int
+    """the age of the oldest of them"""
+    def __init__(
+        self,
+        *,
+        peer: _builtins.str = ...,
+        target: _builtins.str = ...,
+        fine_latency: _builtins.bytes = ...,
+        fine_first: _builtins.int = ...,
+        long_ms: _builtins.int = ...,
+        open: _builtins.int = ...,
+        longest_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fine_first", b"fine_first", "fine_latency", b"fine_latency", "long_ms", b"long_ms", "longest_ms", b"longest_ms", "open", b"open", "peer", b"peer", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Waits: _TypeAlias = Waits  # noqa: Y015
 
 @_typing.final
 class Successes(_message.Message):

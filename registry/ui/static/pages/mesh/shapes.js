@@ -79,11 +79,13 @@ function caption(edge) {
   if (state === "forbidden") return [state, `${count(edge.Forbidden)} passed`];
   if (isSick(edge)) {
     if (lostShare(edge)) return [state, percent(lostShare(edge))];
+    if (edge.Waits?.Unusual) return [state, `${count(edge.Waits.Unusual)} blocked`];
     return [state, edge.Waiting ? `${count(edge.Waiting)} waiting` : "no answer"];
   }
+  const wait = edge.Waits?.P99Ms && `wait ${millis(edge.Waits.P99Ms)}`;
   if (open && !perSecond)
-    return [plural(edge.Open, "connection"), bytes(edge.RequestBytes + edge.ResponseBytes)];
-  return [rate(perSecond), edge.P99Ms ? `p99 ${millis(edge.P99Ms)}` : open || state];
+    return [plural(edge.Open, "connection"), wait || bytes(edge.RequestBytes + edge.ResponseBytes)];
+  return [rate(perSecond), wait || (edge.P99Ms ? `p99 ${millis(edge.P99Ms)}` : open || state)];
 }
 
 /** @param {Arrow} edge */
