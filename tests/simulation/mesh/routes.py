@@ -70,6 +70,7 @@ SENT_BY = {
     "apply-with-watch canary version-canary route-testers release-beside-lost-machine": _routes(
         "DELETE /v1/config/:kind"
     ),
+    "version-canary": _routes("PUT /v1/mesh/canary/rollback/:service"),
     "apply-with-watch": _routes("PUT /v1/mesh/apply", "POST /v1/mesh/plan", "PUT /v1/mesh/undo/:number"),
     "canary": _routes(
         "PUT /v1/mesh/canary/abort/:service",
