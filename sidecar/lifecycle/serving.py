@@ -15,6 +15,7 @@ from weft.proxy_rules.usable import InvalidResource
 
 from ..config.snapshot import Snapshot
 from ..control_plane.identity import TlsContexts, tls_contexts
+from ..proxy.upstream_users import report_other_user
 from ..telemetry.sinks import Sinks
 from ..telemetry.stats import Telemetry
 from .sockets import Binder
@@ -131,6 +132,10 @@ class Serving:
     def turn_callers_away(self) -> None:
         if self.switch is not None:
             self.switch.turn_callers_away()
+
+    def report_other_user(self, uid: int, port: int) -> None:
+        """For a refusal by the rule in the kernel."""
+        report_other_user(self._telemetry, uid, port)
 
     def has_valid_certificate(self) -> bool:
         return self.svid is not None and self.svid.not_after > self._clock.wall()

@@ -1,4 +1,7 @@
-"""Finds the user at the other end of a TCP connection within this machine (sock_diag(7))."""
+"""Finds the user at the other end of a TCP connection within this machine (sock_diag(7)).
+
+No query is needed at a listener where a rule in the kernel refuses other users. Such a listener has a mark.
+"""
 
 import atexit
 import socket
@@ -15,6 +18,16 @@ _QUERY = struct.Struct("=IHH8xBBxxI4s16s16s4x8s")
 _PORTS = struct.Struct("!HH")
 _ANSWER = struct.Struct("=4xH10x4x4s56xII")  # type, both ports, uid, inode
 _ANSWER_BYTES = 256  # the kernel drops the rest
+# The option does nothing for TCP, needs no right, and passes to each later connection in every process.
+_GUARDED = socket.SOL_SOCKET, socket.SO_BROADCAST
+
+
+def mark_guarded(listener: socket.socket, is_so: bool) -> None:
+    listener.setsockopt(*_GUARDED, is_so)
+
+
+def is_guarded(listener_or_connection: socket.socket) -> bool:
+    return bool(listener_or_connection.getsockopt(*_GUARDED))
 
 
 @cache

@@ -11,6 +11,7 @@ from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft.protocol.overrides import describe_refusal
 from weft_instance.ports.outside_calls import ports_in_use
 
+from ..options import upstream_users
 from ..units import ports, records
 from ..units.records import Record
 from ..views.output import say
@@ -26,6 +27,8 @@ def closing(api: ApiClient, key: str, variables: Mapping[str, str], accept: Sequ
     Raises EnvironmentProblem.
     """
     before = ports.closed(key)
+    was_held = key in ports.held_keys()
+    has_users = bool(upstream_users.admitted_uids(variables.get(upstream_users.VARIABLE, "").split()))
     private = ports.private_in(variables)
     is_accepted = ports.closing_id(key, private) in accept
     wanted = private if is_accepted else private - (ports.private(key) - before)
@@ -37,14 +40,14 @@ def closing(api: ApiClient, key: str, variables: Mapping[str, str], accept: Sequ
     if not (is_accepted or is_permissive):
         _require_unused(frozenset(map(port_of, exposed)), ports.closing_id(key, private))
     try:
-        obstacle = ports.close_only(key, wanted, wanted if is_permissive else None)
+        obstacle = ports.close_only(key, wanted, wanted if is_permissive else None, has_users=has_users)
         if obstacle and exposed:
             from weft_instance.supervisor.exposure import refusal
 
             raise EnvironmentProblem(f"nothing has changed, because {refusal(exposed, obstacle)}")
         yield wanted != before
     except WeftError:
-        ports.close_only(key, before)
+        ports.close_only(key, before, has_users=was_held)
         raise
     if added and obstacle:
         say(

@@ -20,7 +20,7 @@ def check_ports(here: str) -> Iterator[Finding]:
         yield from _check_refused()
     with suppress(EnvironmentProblem):
         yield from _check_left_open(here)
-    if ports.all_closed() and not state_of(holder.UNIT).is_running:
+    if ports.held_keys() and not state_of(holder.UNIT).is_running:
         yield problem(
             f"{holder.UNIT} does not run, so a firewall's reload would open the services' ports",
             Step(here, f"systemctl enable --now {holder.UNIT}"),

@@ -1,7 +1,7 @@
 """Which ports of an enabled instance are closed to other machines. `key` is that of its record.
 
 A file lists them for `weft-ports.service`. An instance that 0.6.0 has enabled has none, and its ports stay as
-they are.
+they are. The file is empty if that unit only guards the instance's upstreams.
 """
 
 from collections.abc import Collection, Mapping
@@ -12,6 +12,7 @@ from weft.kernel.errors import EnvironmentProblem
 from weft.protocol.overrides import override_id
 from weft_instance.ports import holder
 from weft_instance.ports.firewall import Firewall
+from weft_instance.ports.user_rule import UserRule
 
 from . import records, systemd
 
@@ -25,7 +26,12 @@ def closed(key: str) -> frozenset[int]:
 
 
 def all_closed() -> frozenset[int]:
-    return frozenset().union(*map(holder.read_ports, folder().glob("[!.]*")))
+    return frozenset().union(*map(closed, held_keys()))
+
+
+def held_keys() -> set[str]:
+    """The instances for which the holder works."""
+    return {file.name for file in folder().glob("[!.]*")}
 
 
 def private(key: str) -> frozenset[int]:
@@ -48,12 +54,15 @@ def closing_id(key: str, ports: Collection[int]) -> str:
     return override_id(("close", key, port) for port in ports)
 
 
-def close_only(key: str, ports: frozenset[int], permissive: Collection[int] | None = None) -> str:
+def close_only(
+    key: str, ports: frozenset[int], permissive: Collection[int] | None = None, *, has_users: bool = False
+) -> str:
     """Closes these ports of the instance, now and at each boot, and opens its others.
 
     `permissive` ones stay open until its sidecar says otherwise. Returns why nothing is closed now, or "".
+    `has_users`: the holder must run for its upstreams too.
     """
-    if not ports:
+    if not (ports or has_users):
         remove(key)
         return ""
     problem = _start_holder()  # first, because it would close a permissive port at its start
@@ -67,9 +76,9 @@ def remove(key: str) -> None:
     if not (folder() / key).exists():
         return
     (folder() / key).unlink()
-    if remaining := all_closed():
+    if held_keys():
         if holder.ask(key).problem:
-            _open_all_but(remaining)
+            _open_all_but(all_closed())
         return
     systemd.stop(holder.UNIT)
     systemd.remove(systemd.UNITS / holder.UNIT)
@@ -94,3 +103,4 @@ def _open_all_but(remaining: frozenset[int]) -> None:
         firewall = Firewall(holder.FIREWALL)
         firewall.close_only(firewall.closed() & remaining)
         firewall.release()
+        UserRule(holder.FIREWALL).release(keeps_guards=bool(held_keys()))

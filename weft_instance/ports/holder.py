@@ -2,8 +2,10 @@
 
 Root says which those are, in a file for each instance's key. An instance's supervisor may only open its own
 ones, for permissive mode. It sends a datagram `[key, open ports or null]`, and gets its `Closure`.
+To have its own listeners guarded, it sends `[key, users]` with those sockets, and gets `Guarded`.
 """
 
+import array
 import contextlib
 import json
 import os
@@ -13,14 +15,15 @@ import socket
 import struct
 import sys
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from weft.host import systemd
 from weft.kernel.errors import EnvironmentProblem
 
 from .firewall import Closure, Firewall
+from .user_rule import Guarded, UserRule
 
 UNIT = "weft-ports.service"
 FIREWALL = "units"
@@ -29,10 +32,14 @@ PROXY_DROP_IN = "weft-proxy.conf"  # of a service's unit; it names the socket of
 RESTORE_S = 1.0  # how soon a flushed table returns
 ANSWER_S = 2.0
 MESSAGE_BYTES_MAX = 16 * 1024
+SOCKETS_MAX = 253  # in one message; the kernel's limit
+UID_MAX = 2**32 - 2
 
 _SERVICES = Path("/run/weft-service")  # each unit's user owns a folder there
 _UNITS = Path("/etc/systemd/system")
 _SENDER = struct.Struct("3i")  # pid, uid, gid
+_ATTACHED_BYTES = socket.CMSG_SPACE(_SENDER.size) + socket.CMSG_SPACE(4 * SOCKETS_MAX)
+_SILENT = f"{UNIT} does not answer"
 _START = f"import sys; sys.path.append(sys.argv[1]); from {__name__} import main; main()"
 
 
@@ -41,16 +48,28 @@ def ask(key: str, open_ports: Collection[int] | None = None) -> Closure:
 
     Without `open_ports`, the last ones stay open. Without an answer, the result has no ports.
     """
+    try:
+        ports, problem = _exchange([key, None if open_ports is None else sorted(open_ports)])
+    except OSError:
+        return Closure(problem=_SILENT)
+    return Closure(frozenset(ports), problem)
+
+
+def admit_only(key: str, users: frozenset[int], sockets: Sequence[socket.socket]) -> Guarded:
+    """Has the holder do `UserRule.admit_only`, for at least one socket and at most SOCKETS_MAX."""
+    try:
+        return Guarded(*_exchange([key, sorted(users)], sockets))
+    except OSError:
+        return Guarded(problem=_SILENT)
+
+
+def _exchange(request: object, sockets: Sequence[socket.socket] = ()) -> Any:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as holder:
         holder.settimeout(ANSWER_S)
-        try:
-            holder.bind("")
-            holder.connect(str(SOCKET))
-            holder.send(json.dumps([key, None if open_ports is None else sorted(open_ports)]).encode())
-            ports, problem = json.loads(holder.recv(MESSAGE_BYTES_MAX))
-        except OSError:
-            return Closure(problem=f"{UNIT} does not answer")
-    return Closure(frozenset(ports), problem)
+        holder.bind("")
+        holder.connect(str(SOCKET))
+        socket.send_fds(holder, [json.dumps(request).encode()], [it.fileno() for it in sockets])
+        return json.loads(holder.recv(MESSAGE_BYTES_MAX))
 
 
 def read_ports(file: Path) -> frozenset[int]:
@@ -68,6 +87,7 @@ class Holder:
         self._ports = {file.name: read_ports(file) for file in folder.glob("[!.]*")}
         self._open: dict[str, frozenset[int]] = {}
         self._firewall: Firewall | None = None
+        self._user_rule: UserRule | None = None
         self._problem = ""
         with contextlib.suppress(EnvironmentProblem):
             self._firewall = Firewall(FIREWALL)
@@ -85,19 +105,40 @@ class Holder:
             if str(error) != self._problem:
                 print(f"weft: failed to close ports: {error}", file=sys.stderr)
             self._problem = str(error)
+        with contextlib.suppress(EnvironmentProblem):  # the supervisors log that
+            self._own_user_rule().load()
 
-    def answer(self, message: bytes, user_id: int) -> bytes:
+    def answer(self, message: bytes, user_id: int, sockets: Sequence[socket.socket] = ()) -> bytes:
         """Raises ValueError or TypeError for a message that is malformed, or not the sender's to send."""
-        key, open_ports = json.loads(message)
+        key, numbers = json.loads(message)
         if "/" in key or user_id not in _users_of(key):
             raise ValueError(key)
+        return json.dumps(
+            self._admit_only(numbers, sockets) if sockets else self._open_only(key, numbers)
+        ).encode()
+
+    def _admit_only(self, users: list[int], sockets: Sequence[socket.socket]) -> Guarded:
+        if not all(
+            type(uid) is int and 0 <= uid <= UID_MAX for uid in users
+        ):  # they become part of a command
+            raise ValueError(users)
+        try:
+            return self._own_user_rule().admit_only(frozenset(users), sockets)
+        except EnvironmentProblem as error:
+            return Guarded(problem=str(error))
+
+    def _own_user_rule(self) -> UserRule:
+        self._user_rule = self._user_rule or UserRule(FIREWALL)
+        return self._user_rule
+
+    def _open_only(self, key: str, open_ports: list[int] | None) -> tuple[list[int], str]:
         before = self._ports.get(key), self._open.get(key)
         self._ports[key] = read_ports(self._folder / key)
         if open_ports is not None:
             self._open[key] = frozenset(open_ports)
         if (self._ports[key], self._open.get(key)) != before:
             self.load()
-        return json.dumps([sorted(self._ports[key]), self._problem]).encode()
+        return sorted(self._ports[key]), self._problem
 
 
 def _users_of(key: str) -> set[int]:
@@ -136,8 +177,17 @@ def main() -> NoReturn:
 
 
 def _answer_next(server: socket.socket, holder: Holder) -> None:
-    with contextlib.suppress(OSError, ValueError, TypeError, RecursionError):
-        message, [(_, _, sender)], _, address = server.recvmsg(
-            MESSAGE_BYTES_MAX, socket.CMSG_LEN(_SENDER.size)
-        )
-        server.sendto(holder.answer(message, _SENDER.unpack(sender)[1]), address)
+    with contextlib.suppress(OSError, ValueError, TypeError, RecursionError), contextlib.ExitStack() as stack:
+        message, attached, _, address = server.recvmsg(MESSAGE_BYTES_MAX, _ATTACHED_BYTES)
+        by_kind = {kind: data for _, kind, data in attached}
+        descriptors = array.array("i", by_kind.get(socket.SCM_RIGHTS, b""))
+        for descriptor in descriptors:
+            stack.callback(os.close, descriptor)
+        sockets = []
+        for descriptor in descriptors:
+            sockets.append(socket.socket(fileno=descriptor))
+            stack.callback(sockets[-1].detach)
+        user_id = _SENDER.unpack(by_kind[socket.SCM_CREDENTIALS])[1]
+        answer = holder.answer(message, user_id, sockets)
+        stack.close()  # first, or the listeners could outlast their supervisor
+        server.sendto(answer, address)

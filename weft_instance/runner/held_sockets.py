@@ -4,6 +4,7 @@ import contextlib
 import os
 import socket
 
+from weft.host.connection_owner import mark_guarded
 from weft.host.unix_sockets import UNIX
 
 HOLD_S = 15.0  # how long connections wait for a sidecar; a restart takes 2 to 5 s
@@ -39,6 +40,7 @@ class HeldSockets(dict[str, list[socket.socket]]):
             for listener in sockets:
                 with contextlib.suppress(OSError):  # it does not listen
                     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)  # or others could bind
+                    mark_guarded(listener, False)  # its guard ends when it stops listening
                     listener.shutdown(socket.SHUT_RD)
 
     def take(self, address: str) -> list[socket.socket]:

@@ -22,6 +22,7 @@ from ..ports.firewall import CLOSED_PREFIX, Closure, Firewall
 from ..ports.outside_calls import ports_in_use
 from .instance import Registration
 from .own_sidecar import OwnSidecar
+from .upstream_guards import UpstreamGuards
 
 REFRESH_S = 5.0  # how soon a flushed table returns, or a change of the holder is noticed
 ID_CHARS_MAX = 200  # a table's name has at most 255
@@ -34,6 +35,7 @@ class ClosedPorts:
     """Under Weft's unit with the key `unit_key`, it asks the machine's holder. Otherwise it loads the rule.
 
     `foreign_listeners` returns the inodes of the sockets that listened before a runner's application.
+    It also drives the guards of the upstreams, which admit only `upstream_users`.
     """
 
     def __init__(
@@ -42,6 +44,7 @@ class ClosedPorts:
         sidecar: OwnSidecar,
         unit_key: str,
         foreign_listeners: Callable[[], frozenset[int]],
+        upstream_users: frozenset[int],
     ) -> None:
         self._closure: Closure | None = None  # until the first attempt
         self._registration = registration
@@ -63,6 +66,7 @@ class ClosedPorts:
         self._applied_at = -math.inf
         self._closed: frozenset[int] = frozenset()
         self._changing = asyncio.Lock()
+        self._upstreams = UpstreamGuards(sidecar, upstream_users, unit_key, self._name)
 
     async def begin(self, *, is_new: bool = False, is_successor: bool = False) -> None:
         """Call it before the application starts. Repeat it if the registry may not have answered yet.
@@ -89,6 +93,7 @@ class ClosedPorts:
         self._permissive = frozenset(has_guard)
         self._behind_sidecar = frozenset(filter(has_guard.get, has_guard))
         self._spared -= self._permissive  # their callers are known, and strict mode ends them
+        await self._upstreams.apply()
         await self._apply(is_due=False)
 
     async def refresh(self) -> None:
@@ -112,6 +117,7 @@ class ClosedPorts:
 
     async def end(self, *, is_last: bool, has_application_ended: bool = False) -> None:
         """`is_last`: no supervisor follows. Even then the rule stays while it may guard an application."""
+        await self._upstreams.end(is_for_good=is_last and has_application_ended)
         async with self._changing:
             self._has_ended = True  # a replaced sidecar still gets configurations
             may_have_rule = is_last and self._is_own and not self._is_dev

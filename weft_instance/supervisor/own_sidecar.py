@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import math
+import socket
 import time
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from pathlib import Path
@@ -49,6 +50,7 @@ class OwnSidecar:
         self._on_serving = on_serving
         self._credential: CredentialFile | None = None
         self._sidecar: app.Sidecar | None = None
+        self._lent: Sockets | None = None
         self._error: Exception | None = None
         self._tasks = Tasks()  # its own, because it outlasts the supervisor's other work
         self._is_serving = asyncio.Event()
@@ -81,6 +83,7 @@ class OwnSidecar:
         await self._home.before_takeover()
 
     def lend(self, sockets: Sockets) -> None:
+        self._lent = sockets
         self._sockets.lend(sockets)
 
     async def on_snapshot(self, snapshot: Snapshot) -> None:
@@ -174,6 +177,15 @@ class OwnSidecar:
         return self._sidecar.serving.snapshot if self._sidecar else None
 
     @property
+    def upstream_listeners(self) -> list[socket.socket]:
+        """With those of mesh discovery. Do not close them."""
+        return [it for name in self._lent.kept for it in self._lent.kept_at(name)] if self._lent else []
+
+    def report_other_user(self, uid: int, port: int) -> None:
+        if self._sidecar is not None:
+            self._sidecar.serving.report_other_user(uid, port)
+
+    @property
     def public_port(self) -> int:
         return self.snapshot.inbound.listen.port if self.snapshot else 0
 
@@ -196,6 +208,8 @@ class OwnSidecar:
             return None
         await sidecar.use_rows(rows)
         status = await self.switch_status()
+        if self.snapshot:
+            await self.on_snapshot(self.snapshot)  # a new listener gets its guard before a name leads there
         return readiness_of(self.snapshot, status, hosts) if self.snapshot and status else None
 
     def turn_callers_away(self) -> None:

@@ -103,7 +103,9 @@ class InstanceSupervisor:
         self._changing = asyncio.Lock()  # held for an update, a drain or a hot restart
         self._health = health = Health(registration, sidecar, self._settings, core, self._changing)
         unit_key = "" if runner else home.unit_key(self._state_dir)
-        self._ports = ClosedPorts(registration, sidecar, unit_key, lambda: health.foreign_listeners)
+        self._ports = ClosedPorts(
+            registration, sidecar, unit_key, lambda: health.foreign_listeners, settings.sidecar.upstream_users
+        )
         sidecar.follow_snapshot = self._ports.follow
         self._follower = TokenFollower(registration, sidecar, core, self._changing)
         self._status = Status()  # as it was last shown

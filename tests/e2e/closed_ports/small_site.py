@@ -54,6 +54,12 @@ def stay_connected(host, address, port):
     wait(host.path(f"/root/connected-{port}").exists, "it has connected")
 
 
+def send_and_close(host, port, uid, line="hello"):
+    """Returns whether that user could connect."""
+    typed = f"cd / && {as_user(uid)} bash -c 'echo {line} > /dev/tcp/127.0.0.1/{port}' && echo sent"
+    return host.run(typed, check=False).strip() == "sent"
+
+
 def as_user(uid):
     return f"setpriv --reuid={uid} --regid={uid} --clear-groups"
 

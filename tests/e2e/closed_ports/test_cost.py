@@ -1,4 +1,4 @@
-"""What the check of its user adds to a new connection through an upstream."""
+"""What the rule for its user adds to a new connection through an upstream."""
 
 import os
 import socket
@@ -17,12 +17,15 @@ from tests.support.real_processes.dev import running_dev
 from tests.support.real_processes.released import released_weft
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.long
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.peer("nft"),
+    pytest.mark.skipif(os.geteuid() != 0, reason="needs root"),
+]
 APPLICATION = Path(__file__).parents[1] / "shared_proxy/fast_application.py"
 ROUNDS = 40  # short ones in turn, so that a busy machine slows all alike
 CONNECTIONS = 200
 NOISE = 0.05
-CHECK = 0.05  # the share of two system calls
 
 
 def call(port):
@@ -42,7 +45,7 @@ def cost_us(pid, port):
     return (cpu_ns(pid) - before) / CONNECTIONS / 1000
 
 
-def test_connection_costs_what_it_did_in_the_last_release_and_its_check_little(tmp_path):
+def test_connection_costs_what_it_did_in_the_last_release_also_with_upstream_users(tmp_path):
     def start(name, weft, *flags):
         command = [*weft, "sidecar", "--http-addr", dev.http, "--service", name, sidecar_port_flag(), *flags]
         plain = os.environ | {"WEFT_PLAIN": "1"}  # the released source is not compiled
@@ -69,4 +72,4 @@ def test_connection_costs_what_it_did_in_the_last_release_and_its_check_little(t
         }
     )
     assert ratios["unchecked"] <= 1 + NOISE
-    assert ratios["checked"] <= 1 + CHECK + NOISE
+    assert ratios["checked"] <= 1 + NOISE

@@ -1,6 +1,7 @@
 """`weft run` and `weft sidecar` close their application's ports to other machines, and its upstreams to
 other users."""
 
+import contextlib
 import json
 import sys
 
@@ -10,6 +11,7 @@ from tests.e2e.closed_ports import frameworks
 from tests.e2e.closed_ports.small_site import (
     as_user,
     never_connects,
+    send_and_close,
     site_in,
     status,
     stay_connected,
@@ -120,6 +122,49 @@ def test_upstream_port_admits_only_the_applications_users(site, workers):
     wait(lambda: "pass --upstream-user 1003" in vm.said(), "the log has the remedy")
     site.stop("web", web)
     site.stop("books", books)
+    assert tables(vm) == []
+
+
+@contextlib.contextmanager
+def calling_logs(site, port, prefix=""):
+    """Yields the pid of the proxy of an application of the user 1001, whose upstream is at `port`."""
+    site.put(Kind="service-intentions", Name="logs", Sources=[{"Name": "job", "Action": "allow"}])
+    site.put(Kind="service-defaults", Name="logs", Protocol="tcp")  # its server logs each bad line
+    logs = site.start("logs", f"run --service logs --port 9061 --drain-timeout 0 -- {SERVER} 9061")
+    flags = f"--user 1001 --upstream logs={port} --drain-timeout 0"
+    job = site.start("job", f"run --service job {flags} -- sleep 600", prefix)
+    wait(lambda: status(site.vm, f"127.0.0.1:{port}", as_user(1001)) == 200, "its user is served")
+    yield site.vm.run("pgrep --oldest --parent $(cat job.pid)").strip()
+    site.stop("job", job)
+    site.stop("logs", logs)
+
+
+def test_only_the_application_can_send_and_close_also_while_its_proxy_is_away(site):
+    vm = site.vm
+    with calling_logs(site, 9161) as proxy:
+        for name, before, after in (
+            ("stopped", f"kill -STOP {proxy} && nft flush ruleset", f"kill -CONT {proxy}"),
+            ("killed", f"kill -KILL {proxy}", "true"),
+        ):
+            vm.run(before)
+            for uid in 1003, 1001:
+                send_and_close(vm, 9161, uid, f"/{name}-{uid}")
+            vm.run(after)
+            wait(lambda name=name: f"/{name}-1001" in vm.said(), "the application's line arrives")
+            assert f"/{name}-1003" not in vm.said()
+            wait(lambda: len(tables(vm)) == 4, "all tables are there")
+    assert tables(vm) == []
+
+
+def test_without_the_right_a_caller_whose_user_is_unknown_is_refused(site):
+    vm = site.vm
+    with calling_logs(site, 9162, WITHOUT_RIGHT) as proxy:
+        assert status(vm, "127.0.0.1:9162", as_user(1003)) == 0
+        vm.run(f"kill -STOP {proxy}")
+        assert send_and_close(vm, 9162, 1003, "/unknown")
+        vm.run(f"sleep 1 && kill -CONT {proxy}")
+        wait(lambda: "give Weft nftables and NET_ADMIN" in vm.said(), "the log has the remedy")
+        assert "/unknown" not in vm.said()
 
 
 @pytest.mark.long

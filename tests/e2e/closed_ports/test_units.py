@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 from tests.e2e.closed_ports import frameworks
-from tests.e2e.closed_ports.small_site import as_user, never_connects, status, tables, wait
+from tests.e2e.closed_ports.small_site import as_user, never_connects, send_and_close, status, tables, wait
 from tests.e2e.package_load import no_failed_call
 from tests.e2e.test_package import INSTALL_S, block
 from tests.proving import image
@@ -78,6 +78,9 @@ def test_unedited_frameworks_stay_closed_through_crashes_reloads_and_a_reboot():
                 vm.run(f"systemctl enable --now {name}", timeout_s=INSTALL_S)
             await_all()
             assert status(vm, "127.0.0.1:13000", as_user(1003)) == 0
+            wait(
+                lambda: "pass --upstream-user 1003" in vm.run("journalctl -u weft-service@express"), "its log"
+            )
             for typed in (
                 "systemctl kill --signal=KILL weft-proxy@main",
                 "systemctl reload weft-service@express",
@@ -85,11 +88,13 @@ def test_unedited_frameworks_stay_closed_through_crashes_reloads_and_a_reboot():
                 "systemctl kill --signal=KILL weft-ports",
             ):
                 vm.run(typed)
+                assert not send_and_close(vm, 13000, 1003)
                 await_all()
-                wait(lambda: len(tables(vm)) == 2, f"both tables are there after: {typed}")
+                wait(lambda: len(tables(vm)) == 4, f"all tables are there after: {typed}")
             vm.run("systemctl enable nftables")
             vm.reboot()
             await_all()
+            assert not send_and_close(vm, 13000, 1003)
             said = operator(vm, "doctor", check=False)
             assert "the closed port 3000 has refused" in said and "bypass" not in said
 

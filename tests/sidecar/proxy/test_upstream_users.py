@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.data_plane.proxy_engines import LOOPBACK, EngineMesh, cuts, outbound_port
 from tests.support.waiting import until
+from weft.host.connection_owner import mark_guarded
 
 ME = os.geteuid()
 
@@ -30,12 +31,19 @@ async def test_only_the_given_users_are_admitted(host, users, is_admitted):
         assert cuts(web) == ({} if is_admitted else {"other_user": 1})
 
 
-async def test_client_that_sends_and_closes_at_once_is_not_refused():
+async def test_closed_connection_is_admitted_only_if_it_has_come_under_the_rule():
+    def send_and_close():
+        with socket.create_connection(("127.0.0.1", outbound_port(web))) as client:
+            client.sendall(b"a line for the log\n")
+
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback((mesh := EngineMesh()).close)
         snapshot = mesh.snapshot("web", upstreams=[mesh.upstream("orders", [])])
-        web = await mesh.engine(dataclasses.replace(snapshot, upstream_users=frozenset([ME])))
-        with socket.create_connection(("127.0.0.1", outbound_port(web))) as client:
-            client.sendall(b"a line for the log\n")
+        web = await mesh.engine(dataclasses.replace(snapshot, upstream_users=frozenset([ME + 1])))
+        send_and_close()
+        for listener in web._listeners._bound["orders"]._sockets:
+            mark_guarded(listener, True)
+        send_and_close()
+        send_and_close()
         await asyncio.sleep(1)
-        assert "other_user" not in cuts(web)
+        assert cuts(web) == {"other_user": 1, "malformed": 2}  # the upstream has read those two

@@ -13,6 +13,7 @@ from weft_cli.commands import enable_ports
 from weft_cli.doctor.ports import check_ports
 from weft_cli.program import run
 from weft_cli.units import ports, records
+from weft_instance.ports import holder
 
 __all__ = ["machine", "units"]
 
@@ -107,6 +108,7 @@ def test_upstreams_admit_the_units_fixed_user(machine, units, properties, flags,
     units.properties = {("shop.service", name): value for name, value in properties.items()}
     assert run(["enable", "web", "--unit=shop", *flags]) == 0
     assert records.variables("web").get("WEFT_UPSTREAM_USER", "") == admitted
+    assert (holder.UNIT in units.running) == admitted.startswith("1001")
 
 
 def test_later_run_neither_restricts_an_open_instance_nor_opens_a_restricted_one(machine, units):

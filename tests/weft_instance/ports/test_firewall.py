@@ -5,19 +5,37 @@ import sys
 
 import pytest
 
-from tests.e2e.closed_ports.small_site import status, stay_connected, tables, wait
+from tests.e2e.closed_ports.small_site import as_user, status, stay_connected, tables, wait
 from tests.support.machines.hosts import lan
 from tests.support.processes import Child
 
 pytestmark = [pytest.mark.system, pytest.mark.peer("nft", "curl")]
 SERVER = f"{sys.executable} -m http.server --directory /srv --bind ::"
 SHELL = """
-import sys
+import socket, sys
+from weft_instance.ports.user_rule import UserRule
 from weft_instance.ports.firewall import Firewall, refused_packets
 from weft_instance.ports.outside_calls import ports_in_use
 firewall = Firewall("test")
+rule = UserRule("test")
+def bound(host, port, device=b""):
+    made = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
+    made.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device)
+    made.bind((host, port))
+    made.listen()
+    return made
 for line in sys.stdin:
     print(eval(line), flush=True)
+"""
+HOLDER = "from weft_instance.ports.holder import main; main()"
+SUPERVISOR = """
+import socket, time
+from weft_instance.ports import holder
+sockets = [socket.create_server(("127.0.0.1", port)) for port in (81, 82)]
+for _ in range(600):
+    answer = holder.admit_only("web", frozenset([1001]), sockets)
+    print("guarded:", len(answer.inodes), answer.refusals, flush=True)
+    time.sleep(0.2)
 """
 # What Docker loads for `--publish 8080:80`.
 PUBLISH = """
@@ -128,3 +146,53 @@ def test_outgoing_connection_from_a_closed_port_gets_its_answers(hosts, shell):
     assert status(vm, f"--local-port 50051 {stranger.address}:80") == 200
     assert status(stranger, f"{vm.address}:50051") == 0
     assert shell("refused_packets()") == "{('test', 50051): 1}"
+
+
+def connects(host, address, port, uid):
+    typed = f"cd / && {as_user(uid)} bash -c ': < /dev/tcp/{address}/{port}' && echo yes"
+    return host.run(typed, check=False).strip() == "yes"
+
+
+@pytest.mark.parametrize(
+    ("made", "dialled"),
+    [("'127.0.0.1', 81", "127.0.0.1"), ("'::1', 81", "::1"), ("'0.0.0.0', 81, b'lo'", "127.9.9.9")],
+)
+def test_guard_refuses_and_names_other_users_until_its_listener_closes(hosts, shell, made, dialled):
+    vm = hosts[0]
+    assert shell(f"len(rule.admit_only(frozenset([0, 1001]), [own := bound({made})]).inodes)") == "1"
+    assert [connects(vm, dialled, 81, uid) for uid in (0, 1001, 1002)] == [True, True, False]
+    for refusals in "[(81, 1002)]", "[]":
+        assert shell("rule.admit_only(frozenset([0, 1001]), [own]).refusals") == refusals
+    shell("rule.release(), (rule := UserRule('test')).load()")
+    assert not connects(vm, dialled, 81, 1002)
+    shell("rule.admit_only(frozenset(), [own])")
+    assert connects(vm, dialled, 81, 1002) and tables(vm) == []
+    shell("rule.admit_only(frozenset([0]), [own]), own.close(), rule.load()")
+    assert tables(vm) == []
+
+
+def test_no_socket_blocks_the_listener_of_another_program(hosts, shell):
+    vm = hosts[0]
+    shell("(others := [bound('127.0.0.1', 81), bound('0.0.0.0', 82, b'lo')])")
+    for made in (
+        "bound('127.0.0.2', 81)",
+        "bound('127.0.0.1', 82, b'eth0')",
+        "bound('0.0.0.0', 82, b'eth0')",
+        "(udp := socket.socket(type=socket.SOCK_DGRAM), udp.bind(('127.0.0.1', 81)))[0]",
+    ):
+        assert shell(f"rule.admit_only(frozenset([0]), [own := {made}]).problem, own.close()") == "('', None)"
+        assert connects(vm, "127.0.0.1", 81, 1002) and connects(vm, "127.0.0.1", 82, 1002)
+
+
+def test_holder_guards_the_sockets_that_it_is_sent_and_keeps_none(hosts):
+    vm = hosts[0]
+    vm.write("/root/supervisor.py", SUPERVISOR)
+    vm.start(f"mkdir /run/weft-ports && {sys.executable} -c '{HOLDER}' - /srv")
+    wait(vm.path("/run/weft-ports/socket").exists, "the holder listens")
+    supervisor = vm.start(f"echo $$ > pid && exec {sys.executable} supervisor.py")
+    wait(lambda: "guarded: 2" in vm.said(), "both listeners are guarded")
+    assert [connects(vm, "127.0.0.1", 82, uid) for uid in (1001, 1002)] == [True, False]
+    wait(lambda: "[[82, 1002]]" in vm.said(), "it hears of the refusal")
+    vm.run("kill $(cat pid)")
+    supervisor.wait(60)
+    wait(lambda: tables(vm) == [], "the guards end with their listeners")

@@ -2,6 +2,7 @@
 
 import json
 import os
+from unittest.mock import Mock
 
 import pytest
 
@@ -24,6 +25,7 @@ class Kernel:
 @pytest.fixture
 def kernel(monkeypatch, tmp_path):
     monkeypatch.setattr(holder, "Firewall", lambda _: made)
+    monkeypatch.setattr(holder, "UserRule", Mock())
     (tmp_path / "web").write_text("80 81\n")
     (tmp_path / "blog").write_text("81\n")
     return (made := Kernel())
@@ -71,3 +73,9 @@ def test_answer_says_why_nothing_is_closed(kernel, tmp_path, monkeypatch):
     its = holder.Holder(tmp_path)
     its.load()
     assert ask(its, "blog", []) == [[81], "no nftables"]
+
+
+@pytest.mark.parametrize("users", [["0 }; flush ruleset"], [-1], [2**32], [1.0], None])
+def test_users_must_be_uids(kernel, tmp_path, users):
+    with pytest.raises((ValueError, TypeError)):
+        holder.Holder(tmp_path).answer(json.dumps(["web", users]).encode(), 0, [Mock()])
