@@ -19,6 +19,7 @@ from weft.protocol.readiness import PLAINTEXT_PORTS
 
 from ..ports import holder
 from ..ports.firewall import CLOSED_PREFIX, Closure, Firewall
+from ..ports.leftovers import clear_leftovers
 from ..ports.outside_calls import ports_in_use
 from .instance import Registration
 from .own_sidecar import OwnSidecar
@@ -66,6 +67,7 @@ class ClosedPorts:
         self._applied_at = -math.inf
         self._closed: frozenset[int] = frozenset()
         self._changing = asyncio.Lock()
+        self._has_users = bool(upstream_users)
         self._upstreams = UpstreamGuards(sidecar, upstream_users, unit_key, self._name)
 
     async def begin(self, *, is_new: bool = False, is_successor: bool = False) -> None:
@@ -74,6 +76,8 @@ class ClosedPorts:
         `is_new`: the application may run already, and nothing has closed its ports. A successor closes no
         port that its predecessor has left open.
         """
+        if not self._unit_key and (self._is_own or self._has_users):
+            await asyncio.to_thread(self._clear_leftovers)
         if not self._is_own:
             return
         if await asyncio.to_thread(is_dev_mesh, self._registration.api):
@@ -154,6 +158,11 @@ class ClosedPorts:
     def _own_firewall(self) -> Firewall:
         self._firewall = self._firewall or Firewall(self._name)
         return self._firewall
+
+    def _clear_leftovers(self) -> None:
+        """A port on which a program listens beyond loopback stays closed, because the rule may guard that."""
+        ports = frozenset(self._registration.instance.ports)
+        clear_leftovers(self._name, ports - _listening_beyond_loopback(ports))
 
     def _spare_open_ports(self, is_successor: bool) -> None:
         with contextlib.suppress(EnvironmentProblem):

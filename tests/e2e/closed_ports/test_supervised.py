@@ -204,3 +204,19 @@ def test_no_rule_outlasts_weft_run_for_another_program(site):
     wait(lambda: status(site.vm, f"{site.vm.address}:9051") == 200, "the other program listens")
     site.stop("first", run)
     assert site.outside(9051) == 200
+
+
+def test_rules_of_a_killed_instance_do_not_block_the_next_on_its_ports(site):
+    vm = site.vm
+    flags = "--port 9071 --upstream gone=9171 --drain-timeout 0"
+    killed = site.start("gone", f"run --service gone {flags} --user 1001 -- sleep 600")
+    wait(
+        lambda: {"weft_closed_gone", "weft_users_gone"} <= {it.split("-")[0] for it in tables(vm)},
+        "its rules",
+    )
+    vm.run("kill -KILL $(cat gone.pid) $(pgrep --parent $(cat gone.pid))")
+    killed.wait(60)
+    run = site.start("next", f"run --service next {flags} --public-port 9071 -- {SERVER} 9071")
+    wait(lambda: site.passes("next"), "it passes")
+    assert site.outside(9071) == 200 and send_and_close(vm, 9171, 1003)
+    site.stop("next", run)
