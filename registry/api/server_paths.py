@@ -180,6 +180,7 @@ OTHERS = (
     "/v1/mesh/service/:service",
     "/v1/mesh/tap/:service",
     "/v1/mesh/undo/:number",
+    "/v1/mesh/unrouted/:service",
     "/v1/openapi.json",
     "/v1/operator/agent/:node",
     "/v1/operator/autopilot/configuration",

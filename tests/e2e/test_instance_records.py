@@ -115,6 +115,30 @@ def test_version_changes_between_the_old_process_and_the_new_one(machine: Booted
     eventually(lambda: now() == ["1.4.4"] * 2, "the catalog catches up after an outage")
 
 
+def test_gate_fails_a_hotfix_that_a_leftover_default_subset_excludes(machine: Booted) -> None:
+    def deploy(number: int, version: str) -> str:
+        weft(machine, f"enable orders --id orders-900{number} --version {version}")
+        machine.run("systemctl", "restart", f"orders@{number}")
+        return weft(machine, f"unit await-service orders --id orders-900{number} 2>&1; echo exit $?")
+
+    def status() -> str:
+        return machine.shows(FURTHER, "StatusText")
+
+    assert deploy(1, "v1") == "exit 0"
+    subsets = {"v1": {"Filter": "Service.Meta.version == v1"}}
+    resolver = {"Kind": "service-resolver", "Name": "orders", "DefaultSubset": "v1", "Subsets": subsets}
+    machine.write("/root/resolver.json", json.dumps(resolver))
+    operator(machine, "config write /root/resolver.json")
+    assert deploy(2, "v2") == "orders-9002 is healthy, but gets no calls: no route leads to it\nexit 0"
+    assert status() == "healthy, but gets no calls: no route leads to it"
+    assert operator(machine, "catalog instances orders").count("none: no route leads to it") == 1
+    said = deploy(1, "v2")
+    assert "calls to orders go to subset v1 of orders" in said and said.endswith("exit 1")
+    operator(machine, "config delete service-resolver orders")
+    eventually(lambda: status() == "in service", "the status follows the routes")
+    weft(machine, "unit await-service orders")
+
+
 def test_restart_after_a_crash_skips_the_wait(machine: Booted) -> None:
     before = machine.shows("orders@1", "MainPID")
     machine.run("systemctl", "kill", "--signal=KILL", "orders@1")

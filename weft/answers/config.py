@@ -162,6 +162,13 @@ class DeadEnd(TypedDict):
     FailsCalls: bool
 
 
+class UnroutedInstance(TypedDict):
+    Node: str
+    ID: str
+    Reason: Annotated[str, "Why it gets no calls. Empty if a special route leads to it."]
+    Unserved: Annotated[list[str], "Where the service's other calls go and find no healthy instance."]
+
+
 class OwnerChange(TypedDict):
     Before: str | None
     After: str | None

@@ -1,4 +1,6 @@
-"""Sans-IO. The words for a route that leads nowhere, in plans and in `weft doctor`."""
+"""Sans-IO. The words for a route that leads nowhere, in plans, `weft doctor` and deploys."""
+
+from collections.abc import Sequence
 
 from .instance_names import ONE_INSTANCE
 
@@ -17,3 +19,10 @@ def describe_dead_end(
         return f"{route}no intention lets {callers or 'its callers'} call {target}"
     which = f"with a port {port}" if port else "in the mesh"
     return f"{route}{'it' if route else place} has no instance {which}"
+
+
+def describe_unserved(service: str, places: Sequence[str]) -> str:
+    return (
+        f"calls to {service} go to {' and '.join(places)}, where no instance is healthy; start one there, or "
+        f"change the routes, such as a DefaultSubset; see: weft config list"
+    )

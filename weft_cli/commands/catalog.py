@@ -10,6 +10,7 @@ from weft.kernel.addresses import join_host_port
 from weft.kernel.clock import utc_now
 from weft.kernel.durations import format_duration
 from weft.kernel.errors import WeftError
+from weft.protocol.dead_ends import describe_unserved
 from weft.protocol.peers import split_qualified
 
 from ..client import name_completion
@@ -20,6 +21,7 @@ from ..views.output import say, show, takes_format
 
 if TYPE_CHECKING:
     from weft.answers.catalog import HealthCheck, Node, ServiceEntry
+    from weft.answers.config import UnroutedInstance
 
 STATS_TIMEOUT_S = 1.0
 _takes_peer = click.option("--peer", default="", metavar="NAME", help="List what this peer exports to us.")
@@ -68,7 +70,7 @@ def datacenters(api: ApiClient, form: str) -> None:
 def instances(api: ApiClient, form: str, service: str) -> None:
     """List the instances of SERVICE with address and health. orders@west is a service of the peer west.
 
-    If an instance fails calls, or callers have ejected it, the column Calls says so.
+    If an instance fails calls, callers have ejected it, or no route leads to it, the column Calls says so.
     """
     response: list[ServiceEntry] = api.get(f"/v1/health/service/{service}")
     peer = ""
@@ -78,6 +80,11 @@ def instances(api: ApiClient, form: str, service: str) -> None:
     columns = ["Instance", "Node", "Address", "Status", "Checks"]
     rows = [_instance_row(row) for row in response]
     troubles = _call_problems(api, service) if rows and form == "text" and not peer else {}
+    passing = {row[:2] for row in rows if row[3] != "critical"}
+    unrouted = _unrouted(api, service) if passing and form == "text" and not peer else []
+    for row in unrouted:
+        if row["Reason"] and (key := (row["ID"], row["Node"])) in passing:
+            troubles[key] = f"none: {row['Reason']}"
     if any(row[:2] in troubles for row in rows):
         columns.append("Calls")
         rows = [(*row, troubles.get(row[:2], "")) for row in rows]
@@ -86,6 +93,8 @@ def instances(api: ApiClient, form: str, service: str) -> None:
         own = _agent_checks(api, response)
         for line in failure_lines(with_latest_output(response, own), last_passed(own), utc_now()):
             say(line)
+    if places := next((row["Unserved"] for row in unrouted if row["Unserved"]), None):
+        say(f"warning: {describe_unserved(service, places)}", err=True)
 
 
 def _get(api: ApiClient, path: str, peer: str) -> Any:
@@ -129,6 +138,15 @@ def _call_problems(api: ApiClient, service: str) -> dict[tuple[str, ...], str]:
         for instance in measured["Instances"]
         if (text := _describe_problem(instance))
     }
+
+
+def _unrouted(api: ApiClient, service: str) -> list[UnroutedInstance]:
+    """Returns [] if the request fails, as at a server of 0.6.0."""
+    try:
+        rows: list[UnroutedInstance] = api.fresh_copy(STATS_TIMEOUT_S).get(f"/v1/mesh/unrouted/{service}")
+    except WeftError:
+        return []
+    return rows
 
 
 def _describe_problem(instance: InstanceTraffic) -> str:

@@ -8,8 +8,9 @@ from pathlib import Path
 import click
 
 from weft.kernel.errors import EnvironmentProblem, UsageError, WeftError
+from weft.protocol.dead_ends import describe_unserved
 from weft_instance.runner.steps import UPSTREAMS_S, Step
-from weft_instance.supervisor.updates import Request, UpdateOutcome, ask
+from weft_instance.supervisor.updates import Reply, Request, UpdateOutcome, ask
 
 from ..options.redirect import validate_service_name
 from ..units import application, records, systemd, versions
@@ -42,7 +43,7 @@ def await_upstreams(state_dir: Path) -> None:
     """Wait 30 seconds at most for the sidecar, and at a boot 15 more for an instance of each upstream."""
     # Later, a wait would pass an upstream's outage on to the callers of an application that restarts.
     step = Step.AWAIT_UPSTREAMS if application.starts_at_boot(state_dir.name) else Step.GREET
-    if problem := _repeat(state_dir, Request(step), START_S, UPSTREAMS_S):
+    if problem := _repeat(state_dir, Request(step), START_S, UPSTREAMS_S).waits_for:
         say(f"warning: {problem}; the application starts anyway", err=True)
 
 
@@ -59,7 +60,7 @@ def switch_version_now(key: str) -> None:
     if not (version := versions.pending(key)):
         return
     request = Request(Step.RELABEL, versions.switch(key, version))
-    problem = _repeat(systemd.SIDECAR_STATE / key, request, HAND_OVER_S, RELABEL_S)
+    problem = _repeat(systemd.SIDECAR_STATE / key, request, HAND_OVER_S, RELABEL_S).waits_for
     if problem in (NO_SIDECAR, OLD_SIDECAR):  # it may have read its settings already
         systemd.queue_restart(systemd.sidecar_unit(key))
     if problem:
@@ -70,7 +71,7 @@ def switch_version_now(key: str) -> None:
 @_state_dir
 def admit(state_dir: Path) -> None:
     """End a drain, and wait 60 seconds at most until the instance is in service."""
-    if problem := _repeat(state_dir, Request(Step.ADMIT), HAND_OVER_S, ADMIT_S):
+    if problem := _repeat(state_dir, Request(Step.ADMIT), HAND_OVER_S, ADMIT_S).waits_for:
         say(f"warning: the instance gets no calls yet: {problem}", err=True)
 
 
@@ -79,7 +80,11 @@ def admit(state_dir: Path) -> None:
 @click.option("--id", "instance_id", default="", metavar="ID", help="Wait only for this instance of NAME.")
 def await_service(service: str, instance_id: str) -> None:
     """Wait 60 seconds at most until the service NAME of `weft enable` passes its checks and its drain has
-    ended. Otherwise exit with 1. Needs root."""
+    ended. Otherwise exit with 1. Needs root.
+
+    If no route leads to the instance, as to a standby, the command says so. It then exits with 1 only if the
+    service's calls go where no instance is healthy.
+    """
     # weft-traffic@ cannot report this: if its start failed, systemd would not drain at the next stop.
     validate_service_name(service, "NAME")
     systemd.require()
@@ -93,8 +98,13 @@ def await_service(service: str, instance_id: str) -> None:
         name = record.id if instance_id or len(chosen) > 1 else service
         if version := versions.pending(record.key):
             raise EnvironmentProblem(f"{name} does not run the version {version} yet; restart its unit")
-        if problem := _repeat(systemd.SIDECAR_STATE / record.key, Request(Step.ADMIT), START_S, ADMIT_S):
-            raise EnvironmentProblem(f"{name} gets no calls: {problem}")
+        reply = _repeat(systemd.SIDECAR_STATE / record.key, Request(Step.ADMIT), START_S, ADMIT_S)
+        if reply.waits_for:
+            raise EnvironmentProblem(f"{name} gets no calls: {reply.waits_for}")
+        if reply.unserved:
+            raise EnvironmentProblem(f"{name} is healthy, but {describe_unserved(service, reply.unserved)}")
+        if reply.unrouted:
+            say(f"{name} is healthy, but gets no calls: {reply.unrouted}", err=True)
 
 
 @command.command()
@@ -116,7 +126,7 @@ def reload(state_dir: Path) -> None:
     reply = ask(state_dir, Request(Step.RELOAD, dict(os.environ)))
     if reply is None or reply.outcome is UpdateOutcome.NEEDS_RESTART:
         raise UsageError("no sidecar that has a hot restart answers; restart the unit instead")
-    if problem := _repeat(state_dir, Request(Step.GREET), START_S, START_S):
+    if problem := _repeat(state_dir, Request(Step.GREET), START_S, START_S).waits_for:
         raise EnvironmentProblem(f"{problem} after its hot restart; restart the unit")
 
 
@@ -155,8 +165,8 @@ def hold_ports(folder: Path) -> None:
     become_holder(folder)
 
 
-def _repeat(state_dir: Path, request: Request, absent_s: float, unfinished_s: float) -> str:
-    """Sends `request` to the supervisor until its step is done. Returns "" then, or else why it is not done.
+def _repeat(state_dir: Path, request: Request, absent_s: float, unfinished_s: float) -> Reply:
+    """Sends `request` to the supervisor until its step is done. Otherwise `waits_for` says why not.
 
     The supervisor gets `absent_s` to answer at all, and then `unfinished_s` to finish.
     """
@@ -168,12 +178,12 @@ def _repeat(state_dir: Path, request: Request, absent_s: float, unfinished_s: fl
             reply = ask(state_dir, request)
         if reply is not None:
             if reply.outcome is UpdateOutcome.NEEDS_RESTART:
-                return OLD_SIDECAR
+                return Reply(waits_for=OLD_SIDECAR)
             if not reply.waits_for:
-                return ""
+                return reply
             if not has_answered:
                 ends = time.monotonic() + unfinished_s
                 has_answered = True
         if time.monotonic() >= ends:
-            return reply.waits_for if reply else NO_SIDECAR
+            return reply or Reply(waits_for=NO_SIDECAR)
         time.sleep(POLL_S)

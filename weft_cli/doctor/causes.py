@@ -18,7 +18,7 @@ from weft.kernel.clock import utc_now
 from weft.kernel.errors import Unavailable, WeftError
 from weft.protocol.machines import LOCAL_PREFIX
 from weft.protocol.node_names import to_node_name
-from weft_instance.supervisor.core import IN_SERVICE
+from weft_instance.supervisor.core import IN_SERVICE, UNROUTED
 
 from ..client.permissions import ACLS_OFF, is_management_token
 from ..client.services_token import is_services_token
@@ -377,7 +377,7 @@ class _Diagnosis:
                 return None
             if secret.startswith(LOCAL_PREFIX):
                 return units.TokenFault.FOREIGN
-            goes_on = unit is not None and unit.is_running and unit.status == IN_SERVICE
+            goes_on = unit is not None and unit.is_running and unit.status.startswith((IN_SERVICE, UNROUTED))
             return units.TokenFault.OUTLIVED if goes_on else units.TokenFault.ENDED
         if runs := token.get("Runs"):
             return None if runs["Services"] else units.TokenFault.UNLISTED

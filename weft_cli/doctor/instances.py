@@ -41,7 +41,7 @@ def check_statuses(
         elif proxy.status.state == core.CUT_OFF:
             advice = "let this machine reach the servers' ports, or restart it if its token is refused"
             yield problem(f"{text}; {advice}", *steps, explains=_subjects(node, proxy))
-        elif proxy.status.state == core.STOPPING:
+        elif proxy.status.state in (core.STOPPING, core.UNROUTED):
             yield note(text)
         else:
             yield problem(text, *steps, explains=_subjects(node, proxy))

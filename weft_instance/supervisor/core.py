@@ -13,6 +13,7 @@ from weft.probing.rules import ProbeResult
 
 STARTING = "starting"
 IN_SERVICE = "in service"
+UNROUTED = "healthy, but gets no calls"
 STOPPING = "stopping"
 OUT_OF_SERVICE = "out of service"
 CUT_OFF = "serving, but cut off"
@@ -21,6 +22,8 @@ TTL_S = 15  # of the instance's check
 REPORT_S = TTL_S / 3
 POLL_S = 0.25  # the check interval until the application listens
 WATCH_S = 1.0  # the check interval from then on
+ROUTED_S = 60.0  # how often a unit asks the registry whether a route leads to it; every unit of a fleet does
+UNROUTED_S = 5.0  # the same while none does
 SILENT_S = 10.0  # how long an application may start before a warning
 STARTS_MAX = 3  # attempts to start a sidecar that has never served
 STEADY_S = 5.0  # a sidecar that ran this long restarts without a pause
@@ -40,6 +43,13 @@ class HealthResult(NamedTuple):
     is_misconfigured: bool = False  # the cause is a wrong setting, so waiting will not help
     failure: ProbeResult = ProbeResult.FAILED  # how, if it is not healthy
     exposed: tuple[str, ...] = ()  # where a healthy or misconfigured application listens beyond loopback
+
+
+class Routing(NamedTuple):
+    """Why no route leads to the instance, and where calls go instead and find no healthy instance."""
+
+    reason: str = ""
+    unserved: tuple[str, ...] = ()
 
 
 class Phase(IntEnum):
@@ -127,6 +137,8 @@ class Core:
         self._tried_token = ""  # what the token file had at the last attempt to change the token
         self._tried_token_at = -math.inf
         self.must_resume = False  # register again, because the registry's record may be missing or outdated
+        self.routing = Routing()
+        self._routing_ends = -math.inf
         # the drain
         self.is_drained = False  # the application is stopping, or has stopped
         self.is_leaving = False  # and it will not start again
@@ -332,6 +344,13 @@ class Core:
     def on_resumed(self) -> None:
         self.must_resume = False
 
+    def must_ask_routing(self, now: float) -> bool:
+        return now >= self._routing_ends and self.is_serving
+
+    def on_routing(self, routing: Routing, now: float) -> None:
+        self.routing = routing
+        self._routing_ends = now + (UNROUTED_S if routing.reason else ROUTED_S)
+
     # --- drains ---
 
     def on_unit_stops(self, *, for_good: bool = False) -> None:
@@ -420,7 +439,12 @@ class Core:
             return CUT_OFF, f"failed to report its health: {self.report_error}"
         if sidecar is not None and not sidecar.get("registry_connected"):
             return CUT_OFF, "its sidecar reaches no server, and gets no changes"
-        return IN_SERVICE, ""
+        return (UNROUTED, self.routing.reason) if self.routing.reason else (IN_SERVICE, "")
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the instance would serve a call."""
+        return self.status()[0] in (IN_SERVICE, UNROUTED, CUT_OFF)
 
     @property
     def maintenance_problem(self) -> str:

@@ -36,7 +36,7 @@ from ..runner.steps import Step
 from . import exposure, hot_restart, status, updates
 from .claim import Claim
 from .closed_ports import ClosedPorts
-from .core import CUT_OFF, IN_SERVICE, WATCH_S, Core, HealthResult
+from .core import WATCH_S, Core, HealthResult
 from .credential import CredentialFile
 from .drain import Drain
 from .health import Health
@@ -45,6 +45,7 @@ from .instance import Registration
 from .live_settings import LiveSettings, Reread
 from .own_sidecar import OwnSidecar
 from .plan import Settings
+from .routing import fetch_routing
 from .runner_link import RunnerLink
 from .status import Status
 from .token_follower import TokenFollower
@@ -103,6 +104,7 @@ class InstanceSupervisor:
         self._changing = asyncio.Lock()  # held for an update, a drain or a hot restart
         self._health = health = Health(registration, sidecar, self._settings, core, self._changing)
         unit_key = "" if runner else home.unit_key(self._state_dir)
+        self._follows_routing = bool(unit_key and registration.instance.port)
         self._ports = ClosedPorts(
             registration, sidecar, unit_key, lambda: health.foreign_listeners, settings.sidecar.upstream_users
         )
@@ -283,6 +285,8 @@ class InstanceSupervisor:
         self._tasks.spawn_loop(self._report_health_loop, "health")
         if self._registration.instance.port:
             self._tasks.spawn_loop(self._warn_callers_loop, "callers")
+        if self._follows_routing:
+            self._tasks.spawn_loop(self._follow_routing_loop, "routing")
         if self._runner:
             self._leave_note()
             self._tasks.spawn_loop(self._leave_notes_loop, "notes for the next supervisor")
@@ -441,6 +445,18 @@ class InstanceSupervisor:
             if self._core.must_turn_callers_away:
                 self._sidecar.turn_callers_away()
 
+    async def _follow_routing_loop(self) -> None:
+        while True:
+            await next_tick(WATCH_S)
+            if self._core.must_ask_routing(time.monotonic()):
+                await self._ask_routing()
+
+    async def _ask_routing(self) -> None:
+        assert self._credential is not None
+        routing = await asyncio.to_thread(fetch_routing, self._registration, self._credential.instance_key)
+        self._core.on_routing(routing, time.monotonic())
+        self._publish()
+
     def _announce_ready(self) -> None:
         self._core.on_announcing()
         self._tasks.spawn_loop(self._notify_ready, "announcement")
@@ -518,11 +534,11 @@ class InstanceSupervisor:
                     await self._drain.for_application(for_good=message.for_good, on_begin=self._publish)
             case Step.ADMIT:
                 done.waits_for = await self._admit()
+                if self._follows_routing and not done.waits_for:
+                    await self._ask_routing()
+                    done.unrouted, done.unserved = self._core.routing
             case Step.RELABEL:
-                async with self._changing:
-                    if await self._settings.relabel(message.environment):
-                        self._core.on_relabeled()
-                done.waits_for = "the registry has not taken it yet" if self._core.must_resume else ""
+                done.waits_for = await self._relabel(message.environment)
             case Step.RELOAD if instance.kind == MESH_GATEWAY:
                 return Reply()  # it cannot tell callers to leave the old process; only a drain moves them
             case Step.RELOAD:
@@ -551,8 +567,18 @@ class InstanceSupervisor:
         """Ends the drain. Returns why the instance gets no calls yet, or ""."""
         async with self._changing:
             self._core.on_unit_starts()
-        is_serving = self._status.state in (IN_SERVICE, CUT_OFF)
-        return self._core.maintenance_problem or ("" if is_serving else str(self._status))
+        self._publish()
+        return self._core.maintenance_problem or ("" if self._core.is_serving else str(self._status))
+
+    async def _relabel(self, variables: Mapping[str, str]) -> str:
+        """Takes new metadata. Returns why the servers lack it yet, or ""."""
+        async with self._changing:
+            if await self._settings.relabel(variables):
+                self._core.on_relabeled()
+        if self._core.must_resume:
+            return "the registry has not taken it yet"
+        # An agent sends its changes to the servers before it forwards a read.
+        return str(await asyncio.to_thread(self._registration.detect_outage) or "")
 
     async def _on_application_exit(self, code: int) -> bool:
         """Returns whether processes that outlive the main one are the service itself, and not its helpers."""

@@ -80,6 +80,8 @@ class Reply(msgspec.Struct, omit_defaults=True):
     is_daemon: bool = False
     proxy: str = ""  # the shared one, in which the instance runs
     obstacle: str = ""  # why it runs alone instead
+    unrouted: str = ""  # why no route leads to the admitted instance
+    unserved: tuple[str, ...] = ()  # where its service's calls go instead, and find no healthy instance
 
 
 Handler = Callable[[Update | Request], Awaitable[Reply]]

@@ -17,6 +17,7 @@ from . import (
     service,
     site_certificates,
     tap,
+    unrouted,
     view,
 )
 
@@ -24,6 +25,7 @@ ROUTES: tuple[Route, ...] = (
     *intention_preview.ROUTES,
     *remaining_access.ROUTES,
     *dead_ends.ROUTES,
+    *unrouted.ROUTES,
     *last_destination.ROUTES,
     *site_certificates.ROUTES,
     *graph.ROUTES,

@@ -514,6 +514,7 @@ MESH = (
     delete("/v1/mesh/chaos/experiment/~-exp", SERVICE_WRITE),
     delete("/v1/mesh/chaos/experiments", "service:write ?"),
     get("/v1/mesh/dead-ends", "service:read ?"),
+    get("/v1/mesh/unrouted/~-svc", SERVICE_READ),
     get("/v1/impact/instances?id=~-here", SERVICE_READ),
     get("/v1/mesh/graph", "service:read ?"),
     get("/v1/mesh/graph?service=~-svc", "service:read ?"),

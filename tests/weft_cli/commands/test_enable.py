@@ -355,6 +355,23 @@ def test_await_service_succeeds_only_for_instance_in_service(machine, monkeypatc
 
 
 @pytest.mark.parametrize(
+    ("unserved", "code", "said"),
+    [
+        ((), 0, "web is healthy, but gets no calls: no route leads to it"),
+        (("subset v1 of web",), 1, "calls to web go to subset v1 of web, where no instance is healthy"),
+    ],
+)
+def test_await_service_fails_without_a_route_only_if_calls_do(
+    machine, monkeypatch, capsys, unserved, code, said
+):
+    reply = Reply(UpdateOutcome.APPLIED, unrouted="no route leads to it", unserved=unserved)
+    monkeypatch.setattr("weft_cli.commands.unit.ask", lambda *_: reply)
+    assert run(["enable", "web"]) == 0
+    assert run(["unit", "await-service", "web"]) == code
+    assert said in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
     ("system", "has_run", "waits"),
     [("starting", False, True), ("starting", True, False), ("running", False, False)],
 )

@@ -144,6 +144,7 @@ def instances(fake: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> Any:
     node = {"Node": "n1", "Address": "10.0.0.1"}
     services = [{"ID": f"orders-{it}", "Address": "", "Port": 80} for it in range(2)]
     fake.answers([{"Node": node, "Service": it, "Checks": []} for it in services])
+    fake.answers([], UNROUTED)
 
     def typed() -> tuple[list[str], str]:
         assert run(["catalog", "instances", "orders"]) == 0
@@ -154,6 +155,7 @@ def instances(fake: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> Any:
 
 
 PLAIN = ["Checks", "0 passing", "0 passing"]
+UNROUTED = "/v1/mesh/unrouted/orders"
 
 
 def test_catalog_instances_flags_instance_that_fails_calls(instances: Any, fake: FakeRegistry) -> None:
@@ -164,6 +166,18 @@ def test_catalog_instances_flags_instance_that_fails_calls(instances: Any, fake:
     assert instances() == (["Checks Calls", "0 passing", "0 passing not responding, busy"], "")
     fake.answers({"Instances": orders()["Instances"][:1]}, SERVICE)
     assert instances() == (PLAIN, "")
+
+
+def test_catalog_instances_says_which_get_no_calls(instances: Any, fake: FakeRegistry) -> None:
+    fake.answers({"Instances": []}, SERVICE)
+    row = {"Node": "n1", "ID": "orders-1", "Reason": "no route leads to it", "Unserved": []}
+    fake.answers([row], UNROUTED)
+    assert instances() == (["Checks Calls", "0 passing", "0 passing none: no route leads to it"], "")
+    fake.answers([row | {"Unserved": ["subset v1 of orders"]}], UNROUTED)
+    assert "warning: calls to orders go to subset v1 of orders, where no instance" in instances()[1]
+    for status in 403, 404, 500:
+        fake.answers("no", UNROUTED, status=status)
+        assert instances() == (PLAIN, "")
 
 
 @pytest.mark.parametrize("status", [403, 500, 503])

@@ -6,12 +6,15 @@ from weft_instance.supervisor.core import (
     CALM_S,
     REPORT_S,
     RETRY_DELAY_S,
+    ROUTED_S,
     SILENT_S,
+    UNROUTED_S,
     AfterExit,
     Core,
     DrainStep,
     HealthResult,
     Retry,
+    Routing,
     Spare,
 )
 
@@ -34,6 +37,22 @@ def ready():
     core.on_announcing()
     core.on_announced()
     return core
+
+
+def test_status_tells_that_no_route_leads_to_a_healthy_instance(ready):
+    assert ready.must_ask_routing(0) and not checking().must_ask_routing(0)
+    ready.on_routing(Routing("no route leads to it"), 0)
+    assert ready.status() == ("healthy, but gets no calls", "no route leads to it") and ready.is_serving
+    assert ready.must_ask_routing(UNROUTED_S)
+    ready.on_routing(Routing(), 0)
+    assert ready.status() == ("in service", "")
+    assert ready.must_ask_routing(ROUTED_S) and not ready.must_ask_routing(UNROUTED_S)
+
+
+def test_new_metadata_is_registered_by_the_next_report(ready):
+    assert not ready.must_report(1)
+    ready.on_relabeled()
+    assert ready.must_report(1) and ready.must_resume
 
 
 def test_instance_is_announced_once_the_registry_knows_that_it_is_healthy():

@@ -10,7 +10,7 @@ import pytest
 
 from sidecar import app
 from sidecar.config.options import MetricsEndpoint, SidecarConfig
-from weft.api_client.client import ApiClient
+from weft.api_client.client import ApiClient, ApiError
 from weft.api_client.local_secret import LocalSecret
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import EnvironmentProblem, PortTaken, Unavailable
@@ -18,11 +18,12 @@ from weft.protocol.readiness import APP_FROZEN, not_ready_fields
 from weft_instance.supervisor import plan
 from weft_instance.supervisor.application_check import Checks
 from weft_instance.supervisor.claim import Claim
-from weft_instance.supervisor.core import STARTS_MAX, Core, HealthResult
+from weft_instance.supervisor.core import STARTS_MAX, Core, HealthResult, Routing
 from weft_instance.supervisor.drain import Drain
 from weft_instance.supervisor.health import Health
 from weft_instance.supervisor.instance import Instance, Registration, Upstream
 from weft_instance.supervisor.own_sidecar import OwnSidecar
+from weft_instance.supervisor.routing import fetch_routing
 from weft_instance.supervisor.supervisor import InstanceSupervisor
 
 REGISTRATION = Registration(ApiClient("127.0.0.1:1"), Instance("web", "web-1", port=1))
@@ -93,6 +94,14 @@ def test_status_blames_the_application_only_for_its_own_check():
     core.on_restart_failed("permission denied", is_refusal=True)
     supervisor._publish()
     assert supervisor._full_status().is_fault_of_mesh
+
+
+@pytest.mark.parametrize(
+    "error", [Unavailable("no answer"), ApiError(403, "denied"), ApiError(404, "no path")]
+)
+def test_registry_that_does_not_tell_says_nothing_against_the_instance(monkeypatch, error):
+    monkeypatch.setattr(ApiClient, "get", Mock(side_effect=error))
+    assert fetch_routing(REGISTRATION, "dc1/n1/web-1") == Routing()
 
 
 async def test_first_start_ends_with_the_error_of_its_last_sidecar(played):
