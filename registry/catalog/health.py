@@ -1,5 +1,6 @@
 """Reads that join an instance with its node and its checks."""
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from weft.protocol.machines import SIDECAR_SUFFIX
@@ -7,7 +8,7 @@ from weft.protocol.machines import SIDECAR_SUFFIX
 from .own_name import under_own_name
 from .rows import with_values
 from .state import Read, State
-from .tables.checks import Check, checks_of, worst_status
+from .tables.checks import CRITICAL, Check, checks_of, worst_status
 from .tables.nodes import NODES, Node, watch_node
 from .tables.services import (
     SERVICES,
@@ -50,6 +51,25 @@ def _under_own_name(entry: ServiceEntry) -> ServiceEntry:
 
 def read_connect_nodes(state: State, name: str) -> Read[tuple[ServiceEntry, ...]]:
     return state.read(_service_entries(state, state[SERVICES_BY_CONNECT], name), watch_connect(name))
+
+
+def with_sidecar_checks(
+    instances: Iterable[ServiceEntry], proxies: Iterable[ServiceEntry]
+) -> list[ServiceEntry]:
+    """Returns the instances as callers in the mesh meet them: one can serve only while its sidecar can.
+
+    Of an instance's several sidecars, the best counts. Rows of `proxies` that are no sidecars are ignored.
+    """
+    sidecar_checks: dict[tuple[str, str], tuple[Check, ...]] = {}
+    for entry in proxies:
+        if proxy := entry.service.proxy:
+            place = entry.node.name, proxy.destination_service_id
+            if place not in sidecar_checks or worst_status(sidecar_checks[place]) == CRITICAL:
+                sidecar_checks[place] = tuple(check for check in entry.checks if check.service_id)
+    return [
+        entry._replace(checks=entry.checks + sidecar_checks.get((entry.node.name, entry.service.id), ()))
+        for entry in instances
+    ]
 
 
 def read_service(state: State, node: str, service_id: str) -> Read[ServiceEntry | None]:

@@ -10,7 +10,7 @@ from weft.pb.peering.v1.exports_pb2 import Instance
 from weft.protocol.peers import qualified, split_qualified
 
 from . import query_rows
-from .health import ServiceEntry, read_service_nodes
+from .health import ServiceEntry, read_connect_nodes, read_service_nodes
 from .own_name import MARK
 from .rows import Indexes, with_indexes, with_values
 from .state import Read, Slot, State
@@ -53,10 +53,12 @@ def read_imported(state: State, peer: str, name: str, *, in_mesh: bool = False) 
     return state.read(matching, watch_imported(peer, name))
 
 
-def read_qualified(state: State, key: str) -> Read[Entries]:
+def read_qualified(state: State, key: str, *, in_mesh: bool = False) -> Read[Entries]:
     """Reads the instances of a local service (`orders`) or of a peer's service (`orders@west`)."""
     name, peer = split_qualified(key)
-    return read_imported(state, peer, name) if peer else read_service_nodes(state, name)
+    if peer:
+        return read_imported(state, peer, name, in_mesh=in_mesh)
+    return read_connect_nodes(state, name) if in_mesh else read_service_nodes(state, name)
 
 
 @dataclass(frozen=True, slots=True)

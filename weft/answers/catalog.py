@@ -241,6 +241,9 @@ class NodeServiceList(TypedDict):
 class NodeInfo(Node):
     Services: list[Service]
     Checks: list[HealthCheck]
+    ServiceStatuses: Annotated[
+        dict[str, str], "By id, the worst check of an instance, its sidecar and its node."
+    ]
 
 
 class Summary(TypedDict):

@@ -66,7 +66,7 @@ class Window(Coverage):
 
 class Census(TypedDict):
     Instances: Annotated[int, "The present instances that the token may read, also for a past window."]
-    Passing: Annotated[int, "Those that pass their checks."]
+    Passing: Annotated[int, "Those that pass their checks, and their sidecars'."]
     Healthy: Annotated[int, "Those that pass their checks, and are no `SickInstances`."]
     InstancesHidden: Annotated[bool, "There are further instances. `State` includes their checks."]
 
@@ -388,10 +388,9 @@ class LiveCanary(CanaryFigures):
 
 
 class Canary(TypedDict):
-    Weight: Annotated[float, "The percentage of calls that the new version gets."]
-    LeastWeight: NotRequired[
-        Annotated[float, "If it has ended and routes differ: the lowest percentage. `Weight` is the highest."]
-    ]
+    Weight: Annotated[float, "The new version's percentage at this step. If it has ended, `MostWeight`."]
+    LeastWeight: NotRequired[Annotated[float, "If routes give it other percentages: the lowest."]]
+    MostWeight: NotRequired[Annotated[float, "If routes give it other percentages: the highest."]]
     Stuck: NotRequired[Annotated[bool, "It does harm, but the leader cannot roll it back."]]
     Commands: NotRequired[Annotated[list[str], "The commands that apply now, such as `pause`."]]
     Live: NotRequired[LiveCanary]

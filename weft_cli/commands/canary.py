@@ -385,13 +385,19 @@ def _status_row(row: ListedCanary) -> tuple[str, ...]:
         row["Name"],
         candidate_of(row),
         state.get("Phase", ""),
-        "-" if state.get("Phase") == "ended" else f"{row['Weight']:g} %",  # a user has set the weights
+        "-" if state.get("Phase") == "ended" else _format_weight(row),  # a user has set the weights
         f"{state.get('Step', 0)}/{len(row['Steps'])}",
         str(live["Requests"]) if live else "-",
         f"{live['ErrorRate'] * 100:.2f} %" if live and live["Requests"] else "-",
         f"{live['P99Ms']:.1f} ms" if live and live["Requests"] else "-",
         (live and live["Next"]) or (f"nothing; finished ({reason})" if reason else ""),
     )
+
+
+def _format_weight(row: ListedCanary) -> str:
+    shares = sorted({row["LeastWeight"], row["MostWeight"]}) if "MostWeight" in row else ()
+    by_route = f" ({' to '.join(f'{share:g}' for share in shares)} % by its routes)" if shares else ""
+    return f"{row['Weight']:g} %{by_route}"
 
 
 def _history(row: CanaryEntry) -> list[CanaryEvent]:

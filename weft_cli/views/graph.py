@@ -98,7 +98,7 @@ def _is_failover(edge: GraphEdge, target: EdgeTarget) -> bool:
 def _format_instance_count(service: GraphService | None) -> str:
     if not service or not service["Instances"]:
         return ""
-    up = service["Passing"]
+    up = service["Healthy"]
     of = service["Instances"]
     return f"  {up}/{of} up" if up < of else f"  ×{of}"
 

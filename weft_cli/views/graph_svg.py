@@ -131,7 +131,7 @@ def _summary(box: Box, is_live: bool) -> str:
         return "failures begin here"
     if not (is_live and box["Instances"]) or box["Kind"] == "folded":
         return box["State"]
-    healthy = box.get("Healthy", box["Passing"])
+    healthy = box["Healthy"]
     return f"{box['State']}, {healthy}/{box['Instances']} healthy"
 
 

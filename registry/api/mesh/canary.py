@@ -111,14 +111,18 @@ def _render_canary(state: State, row: ConfigEntry, canaries: Canaries, *, is_che
 
 
 def _render_weight(state: State, canary: ServiceCanary) -> answers.Canary:
-    """The new version's percentage. Once somebody else has taken over the routing, only that can tell."""
-    if canary.state.phase != ENDED:
-        return {"Weight": canary.state.history[-1].weight if canary.state.history else 0}
+    """The step's percentage, and those of the routes if they differ. An ended canary has only the latter."""
+    weight = canary.state.history[-1].weight if canary.state.history else 0
+    if not (canary.is_active or canary.state.phase == ENDED):
+        return {"Weight": weight}
     chain = chain_of(state, canary.name)
     target = canary_versions(state, canary)[0].target
     most = round(_traffic_share(chain, chain.start, target), 2)
     least = round(_traffic_share(chain, chain.start, target, min), 2)
-    return {"Weight": most} if least == most else {"Weight": most, "LeastWeight": least}
+    weight = weight if canary.is_active else most
+    if least == most == weight:
+        return {"Weight": weight}
+    return {"Weight": weight, "LeastWeight": least, "MostWeight": most}
 
 
 def _applicable_commands(state: State, canary: ServiceCanary) -> list[str]:

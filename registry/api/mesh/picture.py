@@ -31,7 +31,7 @@ from .traffic_view import TrafficView, cached_reply
 ROUTES = Routes("traffic")
 _FOCUS = parameters.text("focus", "Only this service and its neighbours.")
 _SEARCH = parameters.text("search", "Only services with this text in their name, and their neighbours.")
-_IDLE = parameters.flag("idle", "Also draw services without calls.")
+_IDLE = parameters.flag("idle", "Also draw healthy services without calls.")
 _WIDTH = Parameter("width", "The pixels that the picture should fit.", int, Query.text)
 
 MEMBERS_MAX = 20  # a box that stands for several services lists at most this many names
@@ -67,11 +67,15 @@ def _build_response(view: TrafficView) -> Steps[answers.Picture]:
     readable = busy | set(view.filter_readable(view.mesh_services()))
     wanted = _selected_services(view, readable)
     if wanted is None:
-        names = readable if _IDLE.of(view.call.query) else busy
+        names = readable
     else:
         flows = [flow for flow in flows if not wanted.isdisjoint(flow[:2])]
         names = wanted.union(*map(view.shown_pair, flows)) - HIDDEN
     services, healths = yield from evaluate_health(view, names if view.is_known else (), flows)
+    if wanted is None and not _IDLE.of(view.call.query):
+        services = {
+            name: state for name, state in services.items() if name in busy or state.health < Health.OK
+        }
     shown = shown_edges(view, flows, healths)
     calls = {pair: edge.health for pair, edge in shown.items()}
     # Nothing is told of the hidden services themselves.

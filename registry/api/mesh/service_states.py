@@ -10,7 +10,7 @@ from weft.protocol.peers import split_qualified
 
 from ...acl.authorizer import Authorizer
 from ...acl.imports import may_read_imported
-from ...catalog.health import ServiceEntry
+from ...catalog.health import ServiceEntry, with_sidecar_checks
 from ...catalog.imported import read_qualified
 from ...catalog.tables.checks import CRITICAL, PASSING
 from ...catalog.tables.services import split_instance_key
@@ -32,7 +32,9 @@ class ServiceState:
     """One service's health. `unhealthy` holds the instances that the token may read, and that callers avoid
     or that fail more calls than the service's other instances."""
 
-    entries: Sequence[ServiceEntry]  # the present instances that the token may read
+    entries: Sequence[
+        ServiceEntry
+    ]  # the present instances that the token may read, with their sidecars' checks
     hides_instances: bool
     passing: int
     unchecked: int  # instances whose agent is lost, but that answer their callers
@@ -218,16 +220,21 @@ def _state_by_checks(view: TrafficView, name: str, answering: Container[tuple[st
         failing = (entry for entry in entries if entry.status != PASSING)
         return sum((name, entry.node.name, entry.service.id) in answering for entry in failing)
 
-    everything = read_qualified(view.state, name).rows
+    endpoints = read_qualified(view.state, name, in_mesh=True).rows
+    everything = with_sidecar_checks(read_qualified(view.state, name).rows, endpoints)
     entries = view.readable_instances(name, everything)
     is_unmeasured = view.is_live and _is_outside_mesh(view, name, everything)
     health = Health.UNKNOWN if is_unmeasured else view.without_calls
     # Checks count only for the present, because the traffic history does not record them.
     if view.is_live and any(entry.status != PASSING for entry in everything):
-        takes_calls = count_unchecked(everything) or any(entry.status != CRITICAL for entry in everything)
+        routed = {(entry.node.name, entry.service.application_id) for entry in endpoints}
+        called = [
+            entry for entry in everything if (entry.node.name, entry.service.id) in routed
+        ] or everything
+        takes_calls = count_unchecked(called) or any(entry.status != CRITICAL for entry in called)
         health = Health.DEGRADED if takes_calls else Health.DOWN
         if not takes_calls and view.is_awaiting_proxies:  # their reports may show that an instance answers
-            health = Health.DOWN if all(has_failed(entry.checks) for entry in everything) else Health.UNKNOWN
+            health = Health.DOWN if all(has_failed(entry.checks) for entry in called) else Health.UNKNOWN
     passing = sum(entry.status == PASSING for entry in entries)
     hides_instances = len(entries) < len(everything)
     unchecked = count_unchecked(entries)

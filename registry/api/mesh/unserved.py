@@ -5,9 +5,7 @@ from collections.abc import Iterable, Sequence
 from functools import cache, partial
 
 from weft.answers import traffic as answers
-from weft.protocol.peers import split_qualified
 
-from ...catalog.health import read_connect_nodes
 from ...catalog.imported import read_qualified
 from ...catalog.state import State
 from ...catalog.tables.checks import CRITICAL
@@ -56,5 +54,4 @@ def _with_all_applications_down(instances: Sequence[Flow]) -> set[str]:
 def _is_served(state: State, service: str) -> bool:
     if find_egress_link(state, service):  # its gateway has checks of its own
         return True
-    read = read_qualified if split_qualified(service)[1] else read_connect_nodes
-    return any(row.status != CRITICAL for row in read(state, service).rows)
+    return any(row.status != CRITICAL for row in read_qualified(state, service, in_mesh=True).rows)

@@ -12,7 +12,7 @@ from weft.answers.catalog import NodeInfo, Summary
 from weft.answers.summaries import CatalogOverview, HealthCounts, ServiceSummary
 
 from ...catalog import case_insensitive
-from ...catalog.health import ServiceEntry
+from ...catalog.health import ServiceEntry, with_sidecar_checks
 from ...catalog.render import render_catalog_check, render_health_entry, render_node, render_service
 from ...catalog.state import WatchKey
 from ...catalog.tables.checks import CHECKS, CRITICAL, PASSING, WARNING, Check, checks_of, worst_status
@@ -40,6 +40,11 @@ class _Readable(NamedTuple):
     node: Node
     entries: list[ServiceEntry]
     checks: list[Check]
+
+    @property
+    def instance_statuses(self) -> dict[str, str]:
+        """By service id. An instance is no better than its sidecar."""
+        return {entry.service.id: entry.status for entry in with_sidecar_checks(self.entries, self.entries)}
 
     @property
     def status(self) -> str:
@@ -77,7 +82,7 @@ def node_summaries(reading: ReadRequest) -> ReadResult:
             "Node": rows.node.name,
             "Address": rows.node.address,
             "Status": rows.status,
-            "Instances": _count_statuses(entry.status for entry in rows.entries),
+            "Instances": _count_statuses(rows.instance_statuses.values()),
         }
         for rows in _readable_nodes(reading)
     ]
@@ -191,6 +196,7 @@ def _render_node(reading: ReadRequest, rows: _Readable) -> NodeInfo:
             render_service(instance, virtual_address(state, instance.connects_to)) for instance in instances
         ],
         "Checks": [render_catalog_check(check, state) for check in rows.checks],
+        "ServiceStatuses": rows.instance_statuses,
     }
 
 

@@ -50,7 +50,7 @@ from .decide import Action, Decision, Observation, decide
 from .losers import Losers
 from .past import PreviousSteps
 from .rollback import Rollback, recent_findings
-from .transition import Transition, apply_decision, setting_of, with_findings, with_splitter_cas
+from .transition import PAUSE, Transition, apply_decision, setting_of, with_findings, with_splitter_cas
 from .trial import Trial
 
 log = structlog.get_logger(__name__)
@@ -309,7 +309,9 @@ def _endpoints_of(state: State, version: Version) -> Sequence[Endpoint]:
 
 
 def _key(canary: ServiceCanary) -> tuple[str, str, int]:
-    return canary.name, canary.state.since, canary.state.step
+    """Changes with each event but a pause, which keeps the step's measurements."""
+    times = (event.at for event in reversed(canary.state.history) if event.event != PAUSE)
+    return canary.name, next(times, ""), canary.state.step
 
 
 def _trust_level(state: State, version: Version, *, is_up: bool) -> Trust:

@@ -30,6 +30,8 @@ from ...config_entries.routing import ServiceResolver, ServiceSplitter
 from ...errors import Conflict
 from .decide import Action, Decision
 
+PAUSE = "pause"  # the event
+
 
 @dataclass(frozen=True, slots=True)
 class Transition:
@@ -115,7 +117,7 @@ def pause_canary(canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
     """Returns the update that pauses the canary. Raises Conflict unless the canary is running."""
     if canary.state.phase != RUNNING:
         raise Conflict(f"the canary of {canary.name!r} is {canary.state.phase}, not running")
-    return Transition(with_event(_with_phase(canary, PAUSED), now_ms, "pause", reason))
+    return Transition(with_event(_with_phase(canary, PAUSED), now_ms, PAUSE, reason))
 
 
 def halt_canary(

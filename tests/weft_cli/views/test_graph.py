@@ -34,7 +34,7 @@ def edge(source: str, destination: str, requests: int = 30, error_rate: float = 
 
 def graph(*edges: Any, idle: tuple[str, ...] = (), down: tuple[str, ...] = ()) -> Any:
     names = sorted({name for it in edges for name in (it["Source"], it["Destination"])} | set(idle))
-    services = [{**WELL, "Name": name, "Instances": 2, "Passing": 1 if name in down else 2} for name in names]
+    services = [{**WELL, "Name": name, "Instances": 2, "Healthy": 1 if name in down else 2} for name in names]
     return {"Window": "30s", "Services": services, "Edges": list(edges), "RefusedHosts": []}
 
 

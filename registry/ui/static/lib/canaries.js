@@ -13,6 +13,7 @@ import { badge } from "./widgets.js";
  * @property {number[]} Steps
  * @property {number} Weight
  * @property {number} [LeastWeight]
+ * @property {number} [MostWeight]
  * @property {boolean} [Stuck]
  * @property {string[]} [Commands]
  * @property {number} ModifyIndex

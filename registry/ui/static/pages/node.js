@@ -31,18 +31,16 @@ export default async function node(page) {
     /** @type {{Checks: Check[], Services: {ID: string}[]}} */
     const { Checks, Services } = details;
     checks.update(Checks.sort(worstFirst));
-    /** @param {string} id The node's own checks count for each instance. */
-    const statusOf = (id) => Checks.find((check) => ["", id].includes(check.ServiceID))?.Status ?? "passing";
     const rows = Services.map((instance) => ({
       ...instance,
-      Status: statusOf(instance.ID),
+      Status: details.ServiceStatuses[instance.ID],
       calls: sickOn(name).find((sick) => sick.ID === instance.ID),
     }));
     instances.update(rows.sort((a, b) => worstFirst(a, b) || Number(!a.calls) - Number(!b.calls)));
     redraw(
       about,
       facts([
-        ["Health", health(statusOf(""))],
+        ["Health", health(Checks.find((check) => !check.ServiceID)?.Status ?? "passing")],
         ["Address", details.Address],
         ["Tagged addresses", pairs(details.TaggedAddresses)],
         ["Metadata", pairs(details.Meta)],

@@ -244,3 +244,25 @@ async def test_canary_waits_and_rolls_back_while_all_instances_fail_a_callers_ch
         await mesh.intend("web", "orders", "deny")
         web.tells(told(instances=failed))
         assert decided(client) != held
+
+
+async def test_pause_keeps_the_figures_of_the_step_and_a_resume_starts_it_again() -> None:
+    async def requests_after(command: str) -> int:
+        await client.put(f"/v1/mesh/canary/{command}/orders")
+        await client.registry.canaries.tick()
+        return (await client.get("/v1/mesh/canaries"))[0]["Live"]["Requests"]
+
+    async with running_registry() as client:
+        await step_of(client)
+        client.registry.aggregator.add_calls(iter([(V2, Tally(7)), (V2_ITSELF, Tally(7))]))
+        assert (await requests_after("pause"), await requests_after("resume")) == (7, 0)
+
+
+async def test_running_canary_tells_that_a_route_bypasses_its_weight() -> None:
+    async with running_registry() as client:
+        await step_of(client)
+        assert "MostWeight" not in (await client.get("/v1/mesh/canaries"))[0]
+        routes = [{"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": {"ServiceSubset": "v1"}}]
+        await write(client, {"Kind": "service-router", "Name": "orders", "Routes": routes})
+        (shown,) = await client.get("/v1/mesh/canaries")
+        assert (shown["Weight"], shown["LeastWeight"], shown["MostWeight"]) == (10, 0, 0)

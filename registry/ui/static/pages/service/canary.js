@@ -115,9 +115,11 @@ function view(tab, canary) {
 
 /** @param {Canary} canary */
 function share(canary) {
-  const { Weight, LeastWeight } = canary;
-  if (LeastWeight === undefined) return `${candidateOf(canary)} takes ${Weight}% of the requests`;
-  return `${candidateOf(canary)} takes ${LeastWeight}% to ${Weight}% of the requests, by route`;
+  const { Weight, LeastWeight, MostWeight } = canary;
+  const takes = `${candidateOf(canary)} takes`;
+  if (LeastWeight === undefined) return `${takes} ${Weight}% of the requests`;
+  if (LeastWeight === MostWeight) return `${takes} ${MostWeight}% of the requests, as the routes decide`;
+  return `${takes} ${LeastWeight}% to ${MostWeight}% of the requests, by route`;
 }
 
 /**
