@@ -15,6 +15,7 @@ from ..policy import grpc_health
 from ..telemetry.recounts import OPTIONAL_METHOD, SERVER_CANCELLED, Recount
 from ..telemetry.stats import CLASSES, OUTCOME, Direction, Series
 from . import evidence, open_streams
+from .cuts import log_denial
 from .exchange import DENIED, HANDED_BACK, Exchange
 from .peer_replies import is_cancelled_by_server
 
@@ -54,6 +55,8 @@ def record_metrics(exchange: Exchange, seconds: float) -> None:
         tried = endpoint or exchange.details.waited_for
         if tried and not exchange.details.is_drained:
             tried.count_failure()
+    elif plan.is_tunnel and exchange.reason == DENIED.reason and endpoint and not exchange.details.is_cut:
+        log_denial(exchange.conn.manager.telemetry, plan.series.call.source, endpoint.pool.series.destination)
 
 
 def statuses_of(exchange: Exchange) -> tuple[int, int]:

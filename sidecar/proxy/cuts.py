@@ -7,6 +7,7 @@ from weakref import WeakKeyDictionary
 import structlog
 
 from weft.host import open_files
+from weft.protocol.peers import split_qualified
 
 from ..telemetry.counters import CUTS
 from ..telemetry.stats import Telemetry
@@ -33,6 +34,16 @@ def log_throttled(telemetry: Telemetry, event: str, about: str, **fields: object
     """Rate-limits a warning for each `event` and `about`. `about` must be a name from the configuration."""
     if _should_log(telemetry, f"{event}: {about}", RARE_PAUSE_S):
         log.warning(event, **fields)
+
+
+def log_denial(telemetry: Telemetry, source: str, destination: str) -> None:
+    """Names the intention that a TCP connection lacks, because its client sees only a reset."""
+    service, peer = split_qualified(destination)
+    remedy = f"weft intention create {source} {service}"
+    if peer:
+        remedy = f"in {peer}: weft intention create {source}@PEER {service}, where PEER names this cluster"
+    error = f"no intention allows {source} to call {destination}"
+    log_throttled(telemetry, "connection denied", destination, error=error, remedy=remedy)
 
 
 def _should_log(telemetry: Telemetry, key: str, pause_s: float) -> bool:
