@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from weft.protocol import supervised
 from weft.protocol.machines import SIDECAR_SUFFIX
 
 from .own_name import under_own_name
@@ -33,6 +34,10 @@ class ServiceEntry(NamedTuple):
         return worst_status(self.checks)
 
 
+def is_job(row: Service, checks: tuple[Check, ...]) -> bool:
+    return supervised.is_job(row.id, row.port, ((check.id, check.name, check.type) for check in checks))
+
+
 def read_service_nodes(state: State, name: str) -> Read[tuple[ServiceEntry, ...]]:
     """Instances of a service with node and checks (catalog/service and health/service)."""
     entries = _service_entries(state, state[SERVICES_BY_NAME], name)
@@ -49,8 +54,18 @@ def _under_own_name(entry: ServiceEntry) -> ServiceEntry:
     return ServiceEntry(entry.node, row, tuple(checks))
 
 
-def read_connect_nodes(state: State, name: str) -> Read[tuple[ServiceEntry, ...]]:
-    return state.read(_service_entries(state, state[SERVICES_BY_CONNECT], name), watch_connect(name))
+def read_connect_nodes(state: State, name: str, *, with_jobs: bool = False) -> Read[tuple[ServiceEntry, ...]]:
+    """The proxies and native instances that take a service's calls. `with_jobs` adds the sidecars of jobs."""
+    entries = _service_entries(state, state[SERVICES_BY_CONNECT], name)
+    listed = tuple(entry for entry in entries if with_jobs or not _serves_job(state, entry.service))
+    return state.read(listed, watch_connect(name))
+
+
+def _serves_job(state: State, row: Service) -> bool:
+    if row.proxy is None or row.proxy.local_port:
+        return False
+    application = state[SERVICES].get((row.node, row.application_id))
+    return application is not None and is_job(application, checks_of(state, application))
 
 
 def with_sidecar_checks(

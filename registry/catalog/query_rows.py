@@ -6,7 +6,7 @@ from functools import partial
 from weft.answers.catalog import PreparedQueryService
 
 from . import case_insensitive
-from .health import ServiceEntry, read_connect_nodes, read_service_nodes
+from .health import ServiceEntry, is_job, read_connect_nodes, read_service_nodes
 from .state import State
 from .tables.checks import CRITICAL, PASSING
 
@@ -24,7 +24,11 @@ def matching_instances(state: State, query: PreparedQueryService) -> list[Servic
 def matches(row: ServiceEntry, query: PreparedQueryService) -> bool:
     ignored = set(query["IgnoreCheckIDs"] or ())
     statuses = {check.status for check in row.checks if check.id not in ignored}
-    if CRITICAL in statuses or (query["OnlyPassing"] and statuses - {PASSING}):
+    if (
+        CRITICAL in statuses
+        or (query["OnlyPassing"] and statuses - {PASSING})
+        or is_job(row.service, row.checks)
+    ):
         return False
     tags = {tag.lower() for tag in row.service.tags}
     return (

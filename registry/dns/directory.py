@@ -7,7 +7,9 @@ the caller, whose rights are checked afterwards.
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from ..catalog.health import is_job
 from ..catalog.state import State
+from ..catalog.tables.checks import checks_of
 from ..catalog.tables.nodes import NODES, Node
 from ..catalog.tables.services import SERVICES_BY_CONNECT, SERVICES_BY_NAME, Service
 from ..catalog.tables.virtual_addresses import ADDRESSES, VirtualAddress
@@ -102,6 +104,6 @@ class Directory:
                 self._folded_services.setdefault(fold_case(last), last)
             if row.connects_to:
                 self._folded_connects.setdefault(fold_case(row.connects_to), row.connects_to)
-            if row.address:
+            if row.address and (row.port or not is_job(row, checks_of(state, row))):
                 at = self._services_at.setdefault(row.address, {})
                 at.setdefault(row.name, set()).add(row.node)

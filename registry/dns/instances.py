@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from ..acl.access import Access
 from ..acl.authorizer import Authorizer
-from ..catalog.health import ServiceEntry, read_connect_nodes, read_service_nodes
+from ..catalog.health import ServiceEntry, is_job, read_connect_nodes, read_service_nodes
 from ..catalog.imported import read_imported
 from ..catalog.named_ports import NamedPort
 from ..catalog.state import WATCH_EVERYTHING, State
@@ -132,7 +132,7 @@ def ingress_listeners(state: State, name: str) -> list[Instance]:
 
 
 def _healthy_instances(entries: Iterable[ServiceEntry], peer: str = "") -> list[Instance]:
-    rows = ((row, row.status) for row in entries)
+    rows = ((row, row.status) for row in entries if not is_job(row.service, row.checks))
     return [_to_instance(row, status, peer) for row, status in rows if status != CRITICAL]
 
 

@@ -16,10 +16,10 @@ from weft_instance.supervisor.instance import Instance, Registration
 from weft_instance.supervisor.other_instances import find_spare
 
 
-def add_instance(dev, name, *tags):
+def add_instance(dev, name, *tags, port=1):
     """Registers a healthy instance of `db` that never answers."""
     sidecar = {"Checks": [{"TTL": "1h", "Status": "passing"}]}
-    body = {"Name": "db", "ID": name, "Port": 1, "Tags": tags, "Connect": {"SidecarService": sidecar}}
+    body = {"Name": "db", "ID": name, "Port": port, "Tags": tags, "Connect": {"SidecarService": sidecar}}
     dev.register(body | {"Check": {"TTL": "1h", "Status": "passing"}})
 
 
@@ -93,6 +93,8 @@ def test_callers_have_another_instance_only_in_their_subset_or_by_a_failover_wit
         registration = Registration(ApiClient(dev.http, ""), Instance("db", "own"))
         add_instance(dev, "own", "v1")
         eventually(lambda: find_spare(registration) is Spare.NONE, "it is the only one")
+        add_instance(dev, "job", "v1", "v3", port=0)
+        assert find_spare(registration) is Spare.NONE
         add_instance(dev, "other", "v2")
         eventually(lambda: find_spare(registration) is Spare.ALL, "there is a spare")
         resolver = {"Kind": "service-resolver", "Name": "db", "DefaultSubset": "v1"}

@@ -78,7 +78,8 @@ def test_instance_moves_to_a_new_token_ends_with_it_and_returns_with_the_next(
     write_private(file, old["SecretID"].encode())
 
     def passes():
-        return registry.ok("GET", f"/v1/health/service/{name}?passing")
+        rows = registry.ok("GET", f"/v1/health/service/{name}")  # `?passing` would leave out a job
+        return {check["Status"] for row in rows for check in row["Checks"]} == {"passing"}
 
     with supervisor(kind, name, (agent if is_at_agent else registry).told["http"], file) as (process, output):
         first = sidecars_of(process)

@@ -4,6 +4,7 @@ A drain ends with the process that it drains. Any other maintenance lasts until 
 supervised instance stays registered for that long, even while it is stopped.
 """
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -19,6 +20,14 @@ SUPERVISED_KEY = "weft_supervised"
 
 PUBLIC_PORTS_KEY = "weft_public_ports"
 """In a sidecar's Proxy.Config: the numbers of the ports at which the application itself takes calls."""
+
+
+def is_job(service_id: str, port: int, checks: Iterable[tuple[str, str, str]]) -> bool:
+    """Whether a supervisor runs the instance without a port. It takes no calls, so discovery leaves it out.
+
+    `checks` has the id, name and type of each check, which peers and older supervisors also send.
+    """
+    return not port and (f"service:{service_id}", APPLICATION_CHECK, "ttl") in checks
 
 
 def further_check_id(row_id: str) -> str:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from weft.protocol.peers import qualified
 from weft.protocol.rows import Row, likeness_of
+from weft.protocol.supervised import is_job
 
 from .addresses import Move, moved_meta, moved_tagged, moved_tags
 
@@ -69,6 +70,26 @@ def may_have_owner(entries: Iterable[Entry], sidecars: Sidecars) -> bool:
     nodes = {node for node, _ in sidecars}
     without_sidecar = (entry for entry in entries if _sidecar_of(entry, sidecars) is None)
     return any(node["Node"] in nodes for node, _ in map(parts_of, without_sidecar))
+
+
+def may_have_job(entries: Iterable[Entry]) -> bool:
+    return any(not service["Port"] for _, service in map(parts_of, entries))
+
+
+def without_jobs(entries: Iterable[Entry], instances: Iterable[Entry]) -> list[Entry]:
+    """`instances` is an answer of /v1/health/service, because only the checks tell a job."""
+    jobs = {_place_of(instance) for instance in instances if _is_job(instance)}
+    return [entry for entry in entries if _place_of(entry) not in jobs]
+
+
+def _is_job(instance: Entry) -> bool:
+    checks = ((check["CheckID"], check["Name"], check["Type"]) for check in instance["Checks"])
+    return is_job(instance["Service"]["ID"], instance["Service"]["Port"], checks)
+
+
+def _place_of(entry: Entry) -> tuple[str, str]:
+    node, service = parts_of(entry)
+    return node["Node"], service["ID"]
 
 
 def owners_by_port(instances: Iterable[Entry], sidecars: Sidecars) -> Owners:
@@ -134,7 +155,11 @@ def moved(entry: Entry, found: Found, host: str, listener_ports: Sequence[int]) 
 
 def can_serve(instances: Iterable[Entry], sidecars: Sidecars) -> bool:
     """Whether one of the instances is not critical, and neither is its sidecar, if it has one."""
-    pairs = ((instance, _sidecar_of(instance, sidecars) or instance) for instance in instances)
+    pairs = (
+        (instance, _sidecar_of(instance, sidecars) or instance)
+        for instance in instances
+        if not _is_job(instance)
+    )
     return any(CRITICAL not in map(status_of, pair) for pair in pairs)
 
 

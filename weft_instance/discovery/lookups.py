@@ -207,10 +207,11 @@ class Lookups:
         self, reading: _Reading, entries: list[Entry], sidecars: Sidecars, name: str, peer: str, upstream: str
     ) -> list[tuple[Entry, Found | None]]:
         instances: list[Entry] = []
-        if answers.may_have_owner(entries, sidecars):
+        if answers.may_have_owner(entries, sidecars) or answers.may_have_job(entries):
             instances = _body_of(
                 _checked(await reading.ask(reading.supervisor, HEALTH + name, reading.scope(peer)))
             )
+            entries = answers.without_jobs(entries, instances)
         owners = answers.owners_by_port(instances, sidecars)
         return [(entry, answers.find(entry, sidecars, owners, upstream)) for entry in entries]
 

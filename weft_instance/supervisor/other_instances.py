@@ -85,9 +85,18 @@ def _fetch_entries(api: ApiClient, target: Target) -> list[ServiceEntry]:
 def _healthy(entries: list[ServiceEntry], own: Sidecar) -> set[Sidecar]:
     """Returns each sidecar that gets calls, or would without our own maintenance."""
     healthy = set()
-    for entry in entries:
+    for entry in filter(_has_application, entries):
         sidecar = (entry["Node"]["Node"], entry["Service"]["ID"])
         failing = {check["Type"] for check in entry["Checks"] if check["Status"] == "critical"}
         if not failing or (sidecar == own and failing <= {"maintenance", "alias"}):
             healthy.add(sidecar)
     return healthy
+
+
+def _has_application(entry: ServiceEntry) -> bool:
+    """False for a job's sidecar. A peer exports none, and does not tell where its applications listen."""
+    service = entry["Service"]
+    is_our_sidecar = service.get("Kind") == "connect-proxy" and not entry["Node"].get("PeerName")
+    return not is_our_sidecar or bool(
+        {"LocalServicePort", "LocalServiceSocketPath"} & service["Proxy"].keys()
+    )

@@ -7,6 +7,7 @@ from weft.answers.agent import AggregatedStatus, LocalHealth
 from weft.kernel.codes import Code, Coded
 
 from ...acl.access import Access
+from ...catalog.health import is_job
 from ...catalog.render import render_agent_service, render_check
 from ...catalog.tables.checks import (
     CRITICAL,
@@ -74,9 +75,15 @@ async def health_by_id(call: Call) -> Reply:
     diagnostic,
 )
 async def health_by_name(call: Call) -> Reply:
-    """Read the health of a service's local instances."""
+    """Read the health of a service's local instances.
+
+    Jobs of Weft do not count, because they take no calls.
+    """
     name = call.require_name("Missing service Name")
-    shown = [_render_health(call, row) for row in call.parts.agent.services() if row.name == name]
+    named = (row for row in call.parts.agent.services() if row.name == name)
+    shown = [
+        _render_health(call, row) for row in named if not is_job(row, checks_of(call.parts.log.view(), row))
+    ]
     if not shown:
         return _health_reply(call, 404, f"ServiceName {name} Not Found", [])
     worst = _worst_status(row["AggregatedStatus"] for row in shown)

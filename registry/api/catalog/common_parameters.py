@@ -37,7 +37,7 @@ NEAR = parameters.text("near", "Sort by the distance from this node. `_agent` is
 NODE_META = parameters.Parameter(
     "node-meta", "Only nodes with this `KEY:VALUE`. All must match.", list[str], _read_pairs
 )
-ONLY_PASSING = parameters.boolean("passing", "Only instances whose checks all pass.")
+ONLY_PASSING = parameters.boolean("passing", "Only instances whose checks all pass, and no jobs of Weft.")
 TAG = parameters.texts("tag", "Only instances with this tag. All must match.")
 SEES_NODES = Sees("nodes with `node:read`")
 SEES_INSTANCES = Sees("instances with `service:read` and `node:read`")

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from weft.answers import catalog as answers
 
 from ...catalog import case_insensitive
-from ...catalog.health import ServiceEntry, read_connect_nodes, read_service_nodes
+from ...catalog.health import ServiceEntry, is_job, read_connect_nodes, read_service_nodes
 from ...catalog.render import render_catalog_check, render_health_entry
 from ...catalog.state import Read
 from ...catalog.tables.checks import (
@@ -61,16 +61,16 @@ def read_instances(reading: ReadRequest) -> Read[tuple[ServiceEntry, ...]]:
 @ROUTES.add("GET /v1/health/connect/{service}", PER_ROW, list[answers.ServiceEntry], *_OF_ENTRIES)
 def connect_health(reading: ReadRequest) -> ReadResult:
     """List a service's proxies with their checks."""
-    return render_entries(reading, mesh_endpoints(reading))
+    return render_entries(reading, mesh_endpoints(reading, with_jobs=not ONLY_PASSING.of(reading.query)))
 
 
-def mesh_endpoints(reading: ReadRequest) -> Read[tuple[ServiceEntry, ...]]:
+def mesh_endpoints(reading: ReadRequest, *, with_jobs: bool = True) -> Read[tuple[ServiceEntry, ...]]:
     """Returns the service's proxies and native instances.
 
     As in Consul, the list is empty if the caller may read only the proxies, and not the service itself.
     """
     name = reading.require_name("Missing service name")
-    read = read_connect_nodes(reading.state, name)
+    read = read_connect_nodes(reading.state, name, with_jobs=with_jobs)
     return read if can_read.service_name(reading.caller.may, name) else replace(read, rows=())
 
 
@@ -80,7 +80,9 @@ def render_entries(reading: ReadRequest, read: Read[tuple[ServiceEntry, ...]]) -
     chosen = filter_instances(reading.read_filter.filter(read.rows, can_read.entry), reading.query)
     read, rows = sort_by_distance(reading, read, chosen, lambda row: row.node.name)
     shown = (
-        render_health_entry(row, reading.state, peer) for row in rows if not passing or row.status == PASSING
+        render_health_entry(row, reading.state, peer)
+        for row in rows
+        if not passing or (row.status == PASSING and not is_job(row.service, row.checks))
     )
     return read_result(read, [row for row in shown if reading.matches(row)])
 

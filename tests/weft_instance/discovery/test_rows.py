@@ -138,3 +138,9 @@ def test_rows_that_were_named_longest_ago_give_way(monkeypatch):
     assert state.restore(kept.to_json(), "", 1) == kept
     rows = Rows(2, (1,), kept.rows)
     assert Rows.from_json(json.loads(json.dumps(rows))) == rows
+
+
+def test_job_does_not_keep_a_service_from_failing_over():
+    check = {"CheckID": "service:a", "Name": "Application", "Type": "ttl", "Status": "passing"}
+    assert answers.can_serve([entry() | {"Checks": [check]}], sidecars())
+    assert not answers.can_serve([entry(Port=0) | {"Checks": [check]}], sidecars())
