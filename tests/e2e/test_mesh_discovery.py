@@ -320,7 +320,10 @@ def test_ports_and_registration_outlive_crash_update_reload_and_restart(dev, tmp
 def test_ports_and_registration_outlive_the_proxy_of_a_runner(dev):
     view = f"127.0.0.1:{free_port()}"
     flags = ("--service=basket", f"--http-addr={dev.http}", "--mesh-discovery", f"--discovery-addr={view}")
-    with started([*STARTED, "run", *flags, sidecar_port_flag(), "sleep", "600"]) as (runner, output):
+    with started([*STARTED, "run", *flags, "--log-level=info", sidecar_port_flag(), "sleep", "600"]) as (
+        runner,
+        output,
+    ):
         output.expect("in service")
         orders = find(view, "orders")
         own = {"ID": "x", "Name": "basket", "Tags": ["own"], "Check": {"TTL": "1h"}}

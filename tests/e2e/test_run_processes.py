@@ -139,7 +139,10 @@ def test_weft_run_waits_for_bash_process_substitution_to_finish(run, tmp_path):
 
 
 def test_weft_run_fails_if_terminated_while_awaiting_process_substitution(run):
-    with started(run(["bash", "-c", "echo > >(sleep 600)"], "--stop-timeout=1h")) as (process, output):
+    with started(run(["bash", "-c", "echo > >(sleep 600)"], "--stop-timeout=1h", "--log-level=info")) as (
+        process,
+        output,
+    ):
         output.expect("application exited")
         process.terminate()
         assert process.wait(60) == -signal.SIGTERM

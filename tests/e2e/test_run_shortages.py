@@ -33,7 +33,15 @@ def mesh(app, tmp_path):  # noqa: F811
 
         def run(*flags, script=":", before=()):
             weft = (sys.executable, "-m", "weft", "run", "--service=web", f"--http-addr={dev.http}")
-            words = (*weft, sidecar_port_flag(), f"--upstream=db={port}", *flags, "--", *APPLICATION)
+            words = (
+                *weft,
+                "--log-level=info",
+                sidecar_port_flag(),
+                f"--upstream=db={port}",
+                *flags,
+                "--",
+                *APPLICATION,
+            )
             web, output = stack.enter_context(
                 started([*before, "sh", "-c", f'{script}; exec "$@"', "sh", *words])
             )

@@ -4,12 +4,15 @@ import math
 import os
 import pwd
 import signal
+import sys
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from weft.api_client import local_secret
+from weft.telemetry import journal
 
 from ..client.api_options import api_options
 from ..options.basic import GroupedCommand, parse_timeout
@@ -45,7 +48,9 @@ def _parse_signal(_context: click.Context, _option: click.Parameter, text: str) 
         raise click.BadParameter(f"{text[:80]!r} is not a valid signal, such as INT or QUIT") from None
 
 
-def _parse_stop_timeout(context: click.Context, option: click.Parameter, text: str) -> float:
+def _parse_limit(context: click.Context, option: click.Parameter, text: str | None) -> float:
+    if text is None:
+        return math.inf
     timeout_s = parse_timeout(context, option, text)
     if not 0 < timeout_s < math.inf:
         raise click.BadParameter("must be more than 0")
@@ -71,9 +76,16 @@ def _parse_stop_timeout(context: click.Context, option: click.Parameter, text: s
     "--stop-timeout",
     default="10s",
     show_default=True,
-    callback=_parse_stop_timeout,
+    callback=_parse_limit,
     metavar="DURATION",
     help="How long the application may take to stop before it is killed.",
+)
+@click.option(
+    "--registry-timeout",
+    callback=_parse_limit,
+    metavar="DURATION",
+    help="Exit with 1, and do not start the application, if the instance has not joined the mesh after this "
+    "time.  [default: no limit]",
 )
 @click.option(
     "--user",
@@ -111,6 +123,8 @@ def command(api: ApiClient, service: str | None, application: tuple[str, ...], *
     On SIGTERM or Ctrl-C, the command drains the instance, stops the application and deregisters the instance.
     If the application exits, the command stops the sidecar and exits with the application's exit code.
     Other signals, such as SIGHUP and SIGUSR1, go to the application. So does standard input.
+
+    Without --port, the default of --log-level is warning, unless standard error is a terminal or the journal.
     """
     from ..options.picked_ports import assign_ports
     from .run_launch import launch
@@ -119,7 +133,9 @@ def command(api: ApiClient, service: str | None, application: tuple[str, ...], *
         raise click.UsageError("missing option --service NAME")
     api = local_secret.for_entry(api, service)
     assigned = assign_ports(service, params, os.environ)
-    params = assigned.params | {"variables": assigned.variables}
+    params = assigned.params | {"variables": assigned.variables, "is_quiet": _is_quiet(params)}
+    if params["is_quiet"]:
+        params["log_level"] = "warning"
     if params["fail_open"] and not params["redirect"]:
         raise click.UsageError("--fail-open requires --redirect")
     user = _resolve_user(params["user"])
@@ -129,6 +145,12 @@ def command(api: ApiClient, service: str | None, application: tuple[str, ...], *
     if params["upstream_user"] or (user and own_uid):  # root's program may well change its user
         params["upstream_user"] += (str(own_uid),)
     return launch(api, service, application, params, user)
+
+
+def _is_quiet(params: dict[str, Any]) -> bool:
+    """Whether a job's output is captured, as by cron, which mails each line that it prints."""
+    is_given = click.get_current_context().get_parameter_source("log_level") is not ParameterSource.DEFAULT
+    return not (params["port"] or is_given or os.isatty(2) or journal.is_journal(sys.stderr))
 
 
 def _resolve_user(name: str | None) -> pwd.struct_passwd | None:

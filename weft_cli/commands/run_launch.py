@@ -6,7 +6,9 @@ import os
 import pwd
 import re
 import signal
-from collections.abc import Mapping, Sequence
+import threading
+import time
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -19,12 +21,13 @@ from weft.host import linux
 from weft.host.import_path import without_working_directory
 from weft.host.programs import own_command
 from weft.host.systemd import child_environment
-from weft.kernel.errors import PortTaken
+from weft.kernel.errors import PortTaken, Unavailable
 from weft.telemetry import logs, output
 from weft_instance.runner import main, process_tree
 from weft_instance.runner.application import Program, User
 from weft_instance.runner.children import exit_with_signal
-from weft_instance.runner.runner import Launch, Runner
+from weft_instance.runner.log import write_line
+from weft_instance.runner.runner import NOT_JOINED, Launch, Runner
 from weft_instance.supervisor import local_lock, plan
 from weft_instance.supervisor.claim import Claim
 from weft_instance.supervisor.instance import Registration
@@ -55,6 +58,7 @@ def launch(
     linux.check_kernel()
     if os.getpid() != 1:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
+    join_by = time.monotonic() + params["registry_timeout"]
     redirect_port = params["redirect_port"] or _SOME_PORT * params["redirect"]
     registration = Registration(api, build_instance(api, service, {**params, "redirect_port": redirect_port}))
     variables = params["variables"]
@@ -65,12 +69,14 @@ def launch(
         passed_sockets=_passed_sockets(),
     )
     logs.configure(params["log_level"], style=params["log_format"])
-    warn_of_ignored(os.environ)
-    program = _build_program(api, command, params, user)
+    if not params["is_quiet"]:  # they are the application's, so all is well
+        warn_of_ignored(os.environ)
     with contextlib.ExitStack() as stack:
         claim = stack.enter_context(contextlib.closing(Claim(registration)))
-        if not asyncio.run(claim.acquire()):
-            settings = replace(settings, sidecar=replace(settings.sidecar, state_dir=None))
+        with _exiting_at(join_by):
+            program = _build_program(api, command, params, user)
+            if not asyncio.run(claim.acquire()):
+                settings = replace(settings, sidecar=replace(settings.sidecar, state_dir=None))
         if settings.sidecar.state_dir:
             claim.lock_directory(settings.sidecar.state_dir)
         instance = registration.instance
@@ -87,6 +93,7 @@ def launch(
             sidecar_environment(without_working_directory(child_environment(os.environ))),
             plan.encode(api, instance, settings),
             claim.for_application,
+            join_by,
         )
         if controller is None:
             output.drain()
@@ -97,6 +104,24 @@ def launch(
         code = Runner(launch, log, RunnerRedirect(controller)).run()
     output.drain()
     return code if code >= 0 else exit_with_signal(-code)
+
+
+@contextlib.contextmanager
+def _exiting_at(deadline: float) -> Iterator[None]:
+    """Ends the process if the block lasts until `deadline`. A call to a hung registry cannot be cancelled."""
+
+    def give_up() -> None:
+        output.drain()
+        write_line(f"weft: {NOT_JOINED}", "error")
+        os._exit(Unavailable.exit_code)
+
+    timer = threading.Timer(left_s := deadline - time.monotonic(), give_up)
+    if left_s < threading.TIMEOUT_MAX:
+        timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 def _build_program(

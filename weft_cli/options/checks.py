@@ -54,14 +54,22 @@ def ports_option(what: str, *, takes_variables: bool = False) -> Callable[[FC], 
 
 def port_variable(text: str, flag: str) -> str:
     """Returns the variable that `env:VARIABLE` names, or "" for any other text. Raises BadParameter."""
-    prefix, colon, name = text.strip().partition(":")
-    if prefix.lower() != "env" or not colon:
-        return ""
-    if not _VARIABLE.fullmatch(name):
+    names = address_variables(text, flag)
+    if len(names) > 1:
+        raise click.BadParameter(f"{text[:80]!r}: write only one variable after env:", param_hint=flag)
+    return names[0] if names else ""
+
+
+def address_variables(text: str, flag: str) -> list[str]:
+    """Returns the variables of `env:ADDRESS` or `env:HOST:PORT`, or none. Raises BadParameter."""
+    prefix, *names = text.strip().split(":", 2)
+    if prefix.lower() != "env":
+        return []
+    if not all(map(_VARIABLE.fullmatch, names)):
         raise click.BadParameter(
             f"{text[:80]!r}: write a variable's name after env:, without a $", param_hint=flag
         )
-    return name
+    return names
 
 
 def _parse_ports(

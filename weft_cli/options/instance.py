@@ -21,11 +21,11 @@ from .basic import host_option, parse_pair
 from .checks import (
     GRPC_PORT,
     ONLY_RUN,
+    address_variables,
     check_options,
     grpc_service,
     meta_option,
     parse_http_target,
-    port_variable,
     ports_option,
     public_port_option,
     public_ports,
@@ -60,7 +60,10 @@ def instance_options(function: FC, *, takes_variables: bool = False) -> FC:
     set its environment.
     """
     of_port = " env:VAR picks a free port and sets the variable VAR, unless that holds a port already."
-    of_upstream = " NAME=env:VAR picks a free port and sets the variable VAR to 127.0.0.1:PORT."
+    of_upstream = (
+        " NAME=env:VAR picks a free port and sets the variable VAR to 127.0.0.1:PORT. "
+        "NAME=env:PGHOST:PGPORT sets one variable to the host and one to the port."
+    )
     options: tuple[Callable[[FC], FC], ...] = (
         click.option("--service", metavar="NAME", help="Register an instance of this service."),
         ports_option(
@@ -259,7 +262,7 @@ def parse_upstream(text: str) -> Upstream:
         )
     if where.startswith("/"):
         return Upstream(name, socket_path=where)
-    if port_variable(where, "--upstream"):
+    if address_variables(where, "--upstream"):
         raise click.BadParameter(ONLY_RUN, param_hint="--upstream")
     try:
         host, port = split_host_port(where if ":" in where else f":{where}")

@@ -10,7 +10,7 @@ import click
 from weft_instance.supervisor.instance import UPSTREAM_HOST
 from weft_instance.supervisor.picked_ports import pick_all, pick_port
 
-from .checks import parse_http_target, port_variable
+from .checks import address_variables, parse_http_target, port_variable
 from .instance import parse_upstream
 
 
@@ -31,17 +31,19 @@ def assign_ports(service: str, params: Mapping[str, Any], environment: Mapping[s
     an image or a `.env` file would lead past the mesh, or be the same for all instances.
     """
     own = list(params["named_ports"].values() or filter(None, [params["port"]]))
-    upstreams = [(text, port_variable(text.partition("=")[2], "--upstream")) for text in params["upstream"]]
+    upstreams = [
+        (text, address_variables(text.partition("=")[2], "--upstream")) for text in params["upstream"]
+    ]
     of_own = [port for port in own if isinstance(port, str)]
-    of_upstreams = [variable for _, variable in upstreams if variable]
-    names = of_own + of_upstreams
-    if twice := [name for name in names if names.count(name) > 1]:
+    names = of_own + [its[-1] for _, its in upstreams if its]
+    hosts = {its[0]: UPSTREAM_HOST for _, its in upstreams if len(its) > 1}
+    if twice := [name for name in names if names.count(name) > 1 or name in hosts]:
         raise click.UsageError(f"env:{twice[0]} is given twice; each port needs its own variable")
     ports = {
         name: _preset_port(name, environment[name]) for name in of_own if environment.get(name, "").strip()
     }
     given = {*ports.values(), *own, params["sidecar_port"], params["redirect_port"]}
-    given |= {parse_upstream(text).port for text, name in upstreams if not name}
+    given |= {parse_upstream(text).port for text, its in upstreams if not its}
     given |= {parse_http_target(params["check_http"])[1]} if params["check_http"] else set()
     if missing := [name for name in names if name not in ports]:
         ports |= pick_all(service, missing, given, params["state_dir"])
@@ -49,18 +51,17 @@ def assign_ports(service: str, params: Mapping[str, Any], environment: Mapping[s
         "port": ports.get(params["port"], params["port"]),
         "named_ports": {name: ports.get(port, port) for name, port in params["named_ports"].items()},
         "upstream": tuple(
-            f"{text.partition('=')[0]}={ports[variable]}" if variable else text
-            for text, variable in upstreams
+            f"{text.partition('=')[0]}={ports[its[-1]]}" if its else text for text, its in upstreams
         ),
         "public_port": tuple(_with_number(text, ports) for text in params["public_port"]),
     }
-    variables = {name: str(ports[name]) for name in of_own}
+    variables = hosts | {name: str(ports[name]) for name in names}
     if params.get("mesh_discovery"):
         address = params["discovery_addr"] or f"{UPSTREAM_HOST}:{pick_port(f'{service} discovery', given)}"
         resolved["discovery_addr"] = address
         variables["CONSUL_HTTP_ADDR"] = address
         variables |= {"CONSUL_HTTP_SSL": "false"} if environment.get("CONSUL_HTTP_SSL") else {}
-    variables |= {name: f"{UPSTREAM_HOST}:{ports[name]}" for name in of_upstreams}
+    variables |= {its[0]: f"{UPSTREAM_HOST}:{ports[its[0]]}" for _, its in upstreams if len(its) == 1}
     return Assignment({**params, **resolved}, variables)
 
 

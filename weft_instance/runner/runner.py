@@ -14,7 +14,7 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from weft.host import open_files, systemd
-from weft.kernel.errors import EnvironmentProblem
+from weft.kernel.errors import EnvironmentProblem, Unavailable
 
 from .application import FORWARDED, Application, Program
 from .channel import Message
@@ -26,6 +26,8 @@ from .steps import UPSTREAMS_S, Step
 
 POLL_S = 0.25  # for the upstreams
 RETURN_S = 10.0  # how long the end waits for a proxy that must still start
+LATE_LEAVE_S = 1.0  # for deregistering at a registry that has missed --registry-timeout
+NOT_JOINED = "the instance has not joined the mesh within --registry-timeout; check the agent and --http-addr"
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 SIGNALS = (*_STOP_SIGNALS, *FORWARDED)
 
@@ -39,6 +41,7 @@ class Launch(NamedTuple):
     proxy_environment: Mapping[str, str]
     plan: str
     application_locks: Sequence[int] = ()  # descriptors that stay open until the application has ended
+    join_by: float = math.inf  # the monotonic time by which the sidecar must serve
 
 
 class Redirect(Protocol):
@@ -68,10 +71,11 @@ class Runner:
         self._stop_signal = 0
         self._is_ending = False
         self._fed_at = -math.inf
+        self._give_up_at = launch.join_by  # until the instance has joined
 
     def run(self) -> int:
         """Returns the application's exit code. After stop signal N, that is 0 for a service, and -N for an
-        interrupted job. Raises EnvironmentProblem."""
+        interrupted job. Raises EnvironmentProblem, Unavailable."""
         open_files.raise_limit()  # it holds a socket for each upstream and worker
         for number in _STOP_SIGNALS:
             self._events.on_signal(number, partial(self._on_stop_signal, number))
@@ -118,6 +122,7 @@ class Runner:
     def _await_mesh(self) -> bool:
         """Returns once the application's first call can succeed, or False if it must not start."""
         self._ask_before_start(Step.GREET)
+        self._give_up_at = math.inf
         if (redirect := self._redirect) and not self._must_end:
             redirect.begin(self._events)
             self._is_redirecting = True
@@ -199,7 +204,8 @@ class Runner:
 
         proxy = self._proxy
         self._is_redirecting = False
-        with contextlib.closing(proxy), contextlib.suppress(EnvironmentProblem):  # no process can start
+        # No process can start, or the time is up.
+        with contextlib.closing(proxy), contextlib.suppress(EnvironmentProblem, Unavailable):
             proxy.end()
             while self._wait(has_news, RETURN_S) and proxy.is_connected:
                 self._wait(lambda: not proxy.is_connected)
@@ -231,7 +237,10 @@ class Runner:
 
     def _look(self) -> float:
         """Does what is due, and returns the seconds until the next look."""
-        pause_s = self._proxy.look()
+        if (left_s := self._give_up_at - time.monotonic()) <= 0:
+            self._give_up_at = time.monotonic() + LATE_LEAVE_S
+            raise Unavailable(NOT_JOINED)
+        pause_s = min(self._proxy.look(), left_s)
         if self._redirect and self._is_redirecting:
             pause_s = min(pause_s, self._redirect.look(self._application))
             self._proxy.tell_each("redirect", {"redirect": self._redirect.problem})

@@ -59,6 +59,13 @@ def test_application_is_told_the_ports_that_are_registered():
     assert (instance.id, instance.upstreams[0].port) == (f"web-{instance.port}", 9)
 
 
+def test_upstream_may_get_its_host_and_its_port_in_separate_variables():
+    result = assigned("--upstream db=env:HOST:PGPORT --upstream b=env:HOST:B", HOST="db", PGPORT="5432")
+    db, other = instance_of(result).upstreams
+    assert result.variables == {"HOST": "127.0.0.1", "PGPORT": str(db.port), "B": str(other.port)}
+    assert db.port in picked_ports.PORTS
+
+
 def test_instances_that_start_before_any_listens_get_different_ports():
     instances = [instance_of(assigned(SHOP)) for _ in range(8)]
     assert len({port for it in instances for port in (it.port, it.upstreams[0].port)}) == 16
@@ -135,6 +142,7 @@ def test_upstream_binds_any_loopback_address(where, host):
     [
         ("sidecar --service a --port env:PORT", "only with `weft run`"),
         ("sidecar --service a --upstream b=env:B", "only with `weft run`"),
+        ("sidecar --service a --upstream b=env:HOST:PORT", "only with `weft run`"),
         ("enable a --port http=env:PORT", "only with `weft run`"),
         ("enable a --upstream b=env:B", "only with `weft run`"),
         ("services register --name a --port env:PORT", "only with `weft run`"),
@@ -143,6 +151,10 @@ def test_upstream_binds_any_loopback_address(where, host):
         ("run --service a --port env:5000 -- true", "without a $"),
         ("run --service a --upstream b=env: -- true", "without a $"),
         ("run --service a --port env:A --upstream b=env:A -- true", "env:A is given twice"),
+        ("run --service a --upstream b=env:A:A -- true", "env:A is given twice"),
+        ("run --service a --upstream b=env:A:5432 -- true", "without a $"),
+        ("run --service a --upstream b=env:A:B:C -- true", "without a $"),
+        ("run --service a --port env:A:B -- true", "only one variable"),
         ("run --service a --port env:LINKED -- true", "LINKED is set, but not to a port number"),
         ("run --service a --upstream b=0.0.0.0:80 -- true", "use a loopback address"),
         ("run --service a --port 80 --upstream b=[::1]:80 -- true", "as in NAME=127.0.0.2:80"),
