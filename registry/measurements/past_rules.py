@@ -20,6 +20,7 @@ class _Version(NamedTuple):
     last_change: int
     judge: HealthEvaluator
     seen_s: float
+    state: State
 
 
 class PastRules:
@@ -34,9 +35,13 @@ class PastRules:
         if self._versions and all(map(is_, tables, self._versions[0].tables, strict=True)):
             self._versions.popleft()
         judge = HealthEvaluator(state, CatalogCache(self._default_allow), FailedChecks(state, {}))
-        self._versions.appendleft(_Version(tables, state[HISTORY_HEAD].last, judge, now_s))
+        self._versions.appendleft(_Version(tables, state[HISTORY_HEAD].last, judge, now_s, state))
         while self._versions[-1].seen_s < now_s - SPAN_S:
             self._versions.pop()
+
+    def states_since(self, since_s: float) -> list[State]:
+        """Returns a catalog for each version that was in force since then, the newest first."""
+        return [version.state for version in self._versions if version.seen_s >= since_s]
 
     def with_causes(self, flow: Flow) -> Flow:
         """Returns the flow with its `dead_ends`, and with the newest rule that explains each reason."""

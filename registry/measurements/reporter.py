@@ -71,6 +71,7 @@ from .wire import (
 
 PAIRS_MAX = 65_536  # the size at which a cache in `CatalogCache` is cleared
 GRACE_REPORTS = 2  # after a new deny intention, this many reports may still contain earlier, allowed calls
+RECENT_STATES_MAX = 8  # the most versions of the intentions that one denied edge is compared with
 FORBIDDEN_MAX = 20  # the most forbidden edges of one report, so that no sidecar crowds out the others
 EGRESS = "egress"
 OVERFLOW = "other"
@@ -108,6 +109,7 @@ class CatalogCache:
         self._default_allow = default_allow
         self.watched: dict[Reporter, str] = {}  # connected sidecars of services that an experiment watches
         self.method_callers = MethodCallers()
+        self.recent_states: Sequence[State] = ()  # one for each version of the rules in the last `grace_s`
         self._pairs: dict[tuple[str, str], IntentionDecision] = {}
         self._pairs_of: tuple[object, object] = None, None
         self._targets: dict[str, frozenset[str]] = {}
@@ -124,10 +126,20 @@ class CatalogCache:
         pair = source, destination
         ruling = self._pairs.get(pair)
         if ruling is None:
-            action, row = action_for(state, source, destination, self._default_allow)
-            permits = row is not None and any(permission.action == "allow" for permission in row.permissions)
-            ruling = self._pairs[pair] = IntentionDecision(action, row, action == "allow" or permits)
+            ruling = self._pairs[pair] = self._decide_anew(state, source, destination)
         return ruling
+
+    def _decide_anew(self, state: State, source: str, destination: str) -> IntentionDecision:
+        action, row = action_for(state, source, destination, self._default_allow)
+        permits = row is not None and any(permission.action == "allow" for permission in row.permissions)
+        return IntentionDecision(action, row, action == "allow" or permits)
+
+    def was_just_allowed(self, source: str, destination: str) -> bool:
+        """Whether the intentions allowed such calls so recently that reports may still contain them."""
+        if is_plaintext_caller(source) or split_qualified(destination)[1]:
+            return False  # our intentions do not decide
+        states = self.recent_states[:RECENT_STATES_MAX]
+        return any(self._decide_anew(state, source, destination).lets_any_in for state in states)
 
     def may_call(self, state: State, source: str, destination: str) -> bool:
         if is_plaintext_caller(source):
@@ -312,7 +324,9 @@ class Reporter:
         return credited
 
     def _was_allowed(self, edge: Edge) -> bool:
-        return edge in self._allowed_in and self._reports - self._allowed_in[edge] <= GRACE_REPORTS
+        if edge in self._allowed_in and self._reports - self._allowed_in[edge] <= GRACE_REPORTS:
+            return True
+        return self._rules.was_just_allowed(edge.source, _called_service(edge))  # it was quiet until then
 
     def _is_unknown_target(self, state: State, edge: Edge) -> bool:
         """Whether the calls go to a service that is not in the mesh, such as a misspelt name.
@@ -407,9 +421,18 @@ class Reporter:
         return self._target
 
 
+def grace_s(state: State) -> int:
+    """For how long after a deny a sidecar's reports may contain earlier calls. The deny travels too."""
+    return (GRACE_REPORTS + 1) * period_s(state)
+
+
+def _called_service(edge: Edge) -> str:
+    return edge.destination if edge.inbound else routed_service(edge)
+
+
 def _take_forbidden(parts: list[tuple[Part, Tally]], edge: Edge, calls: int) -> bool:
     """Adds successful calls that intentions forbid to `parts`. Returns False if it leaves them out."""
-    service = edge.destination if edge.inbound else routed_service(edge)
+    service = _called_service(edge)
     if len(parts) >= FORBIDDEN_MAX or split_qualified(service)[1]:  # a peer's own intentions decide
         return False
     parts.append((Part(FORBIDDEN_IN if edge.inbound else FORBIDDEN_OUT, service, edge.source), Tally(calls)))

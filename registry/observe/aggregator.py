@@ -27,7 +27,7 @@ from ..measurements.lateness import Gap, Gaps, ReportDates
 from ..measurements.meter import Meter
 from ..measurements.past_rules import PastRules
 from ..measurements.report_interval import PERIODS_S, period_s
-from ..measurements.reporter import CatalogCache, Report
+from ..measurements.reporter import CatalogCache, Report, grace_s
 from ..measurements.tally import INSTANCE, METHOD, Edge, Part, Row, Tally
 from ..measurements.window import SPAN_S, Window
 from ..measurements.wire import (
@@ -403,6 +403,7 @@ class Aggregator:
         self._answers.expire(now)
         self._dates.expire(now)
         self._past_rules.observe(now, self._view())
+        self.rules.recent_states = self._past_rules.states_since(now - grace_s(self._view()))
         self.rules.method_callers.expire(now)
         self._connected = {name: at for name, at in self._connected.items() if now - at < SPAN_S}
         if self._to_leader is not None and not self.leads:

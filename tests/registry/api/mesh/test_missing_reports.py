@@ -115,9 +115,9 @@ async def test_successful_forbidden_calls_have_an_edge_but_judge_nothing(mesh, t
     web = await mesh.sidecar("web", server=server)
     orders = await mesh.sidecar("orders", server=server)
     await mesh.intend("web", "orders", "deny")
-    await mesh.runs(2)
+    await mesh.runs(4)
     await mesh.runs(5, (web, told(to("orders", ok=14, failed=4))), (orders, told(by("web", ok=14))))
-    await mesh.runs(3)
+    await mesh.runs(1)
     for query in "", f"at={(await mesh.get('graph'))['HistorySince']}":
         edge = await mesh.edge(query)
         assert pick(edge, "State", "Forbidden", "Requests", "Errors") == ("forbidden", 70, 0, 0)
@@ -128,9 +128,21 @@ async def test_successful_forbidden_calls_have_an_edge_but_judge_nothing(mesh, t
     assert not (await mesh.aggregator.recent_traffic(60, 1)).traffic.flows
 
 
+@pytest.mark.parametrize(("after_s", "expected"), [(1, ("denied", 0, 1)), (4, ("forbidden", 1, 0))])
+async def test_first_call_of_a_quiet_edge_just_before_a_deny_is_not_forbidden(mesh, after_s, expected):
+    web = await mesh.sidecar("web")
+    orders = await mesh.sidecar("orders")
+    await mesh.runs(1)
+    await mesh.intend("web", "orders", "deny")
+    await mesh.runs(after_s)
+    await mesh.runs(1, (web, told(to("orders", ok=1))), (orders, told(by("web", ok=1))))
+    assert pick(await mesh.edge(), "State", "Forbidden", "Requests") == expected
+
+
 async def test_one_report_names_few_forbidden_edges(mesh):
     orders = await mesh.sidecar("orders")
     await mesh.intend("*", "orders", "deny")
+    await mesh.runs(4)
     orders.tells(told(*(by(f"caller-{number}", ok=1) for number in range(100))))
     found = await mesh.get("graph")
     assert (len(found["Edges"]), found["LeftOut"]) == (FORBIDDEN_MAX, 100 - FORBIDDEN_MAX)

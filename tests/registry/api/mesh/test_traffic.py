@@ -168,6 +168,7 @@ async def test_calls_made_just_before_deny_intention_are_still_counted(mesh):
         await stream.write(Observation(measurements=message({200: 10})))
         await until(partial(has, 10), "the first report")
         await mesh.intend("web", "orders", "deny")
+        await mesh.passes(4)  # the reports are late
         for _ in range(3):
             await stream.write(Observation(measurements=message({200: 7, 403: 3}, denied=3)))
         found = await until(partial(has, 40), "three more")
