@@ -4,9 +4,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, Locator, Page, expect
 
 WAIT_MS = 60_000  # on a busy machine
+PHONE = {"width": 400, "height": 800}
 HOSTILE = """"'><img src=x onerror=alert(1)><script>alert(2)</script>&amp;${3}"""
 _REPORT_CSP = "addEventListener('securitypolicyviolation', (it) => reportError(Error(it.violatedDirective)))"
 
@@ -50,6 +51,13 @@ def assert_accessible(tab: Page) -> None:
         tab.emulate_media(color_scheme=theme)
         found = Axe().run(tab, options={"resultTypes": ["violations"], "preload": 0, **rules})
         assert not found.violations_count, f"{tab.url} ({theme}): {found.generate_report()}"
+
+
+def assert_fits_width(element: Locator) -> None:
+    """Fails if one must scroll sideways to see all of it."""
+    expect(element).to_be_visible()
+    right = element.evaluate("(element) => element.getBoundingClientRect().right")
+    assert right <= element.page.viewport_size["width"]
 
 
 def button(scope, name):

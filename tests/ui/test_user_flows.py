@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 from bench.chromium import disable_cache, transferred_bytes
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
-from tests.ui.browser import HOSTILE, assert_accessible, button, submit, visit
+from tests.ui.browser import HOSTILE, PHONE, assert_accessible, assert_fits_width, button, submit, visit
 from tests.ui.shop import EDGES, start_fault
 
 PAGE_BYTES_MAX = 150_000
@@ -127,6 +127,9 @@ def test_fault_injection_can_be_started_seen_in_graph_and_stopped(tab, shop, ent
     button(tab, "Start").click()
     expect(tab.get_by_role("dialog").get_by_role("alert")).to_contain_text("Duration")
     assert_accessible(tab)
+    tab.get_by_label("Duration").fill("0s")
+    button(tab, "Start").click()
+    expect(tab.get_by_role("dialog").get_by_role("alert")).to_have_text("Duration: must be more than 0s")
     tab.get_by_label("Duration").fill("5m")
     tab.get_by_label("Percent of requests").fill("101")
     button(tab, "Start").click()
@@ -137,9 +140,19 @@ def test_fault_injection_can_be_started_seen_in_graph_and_stopped(tab, shop, ent
     edge(tab, "web", "catalog", "failing").locator(".label").click()
     tab.get_by_role("link", name="experiment catalog-fault").click()
     assert shop.call("web", "catalog") == 503
+    tab.set_viewport_size(PHONE)
+    assert_fits_width(button(tab, "Stop"))
     button(tab, "Stop").click()
     expect(tab.get_by_role("row", name="catalog-fault")).to_contain_text("ended")
     eventually(lambda: shop.call("web", "catalog") == 200, "the fault is gone")
+
+    button(tab, "Start experiment").click()
+    tab.get_by_label("Caller").fill("wep")
+    submit(tab, "Start")
+    expect(tab.locator("#toasts")).to_contain_text("no service wep is registered")
+    rows = tab.locator("tbody tr")
+    expect(rows).to_contain_text(["catalog-fault-2running", "catalog-faultended"])
+    expect(rows.first).to_contain_text("no service wep is registered")
 
 
 @pytest.mark.parametrize(
@@ -310,6 +323,9 @@ def test_markup_in_catalog_and_config_is_escaped(tab, shop, enter):
     assert_stays_text(tab, markup)
     lately = {time.strftime("%H:%M:%S", time.localtime(time.time() - ago)) for ago in range(600)}
     assert rows.get_by_role("cell").first.inner_text() in lately
+    tab.set_viewport_size(PHONE)
+    for part in button(tab, "Stop"), tab.get_by_role("cell", name="200", exact=True).first:
+        assert_fits_width(part)
     with tab.expect_event("requestfailed", lambda it: "mesh/tap" in it.url):  # leaving ends the stream
         tab.get_by_role("link", name="Overview").click()
 

@@ -14,11 +14,10 @@ from weft.api_client.client import ApiClient
 from weft.kernel.errors import WeftError
 from weft.kernel.grpc_status import STATUSES
 from weft.protocol.stop_conditions import QUIET_SPAN_S, REQUESTS_MIN
-from weft.protocol.warning_header import WARNINGS
 
 from ..client import name_completion
 from ..client.api_options import api_options
-from ..client.suggestions import LOOKUP_TIMEOUT_S, warn_unknown_services
+from ..client.suggestions import LOOKUP_TIMEOUT_S
 from ..client.writes import show_write, write
 from ..options.aliases import command_alias
 from ..options.basic import GroupedCommand, parse_pair, percent
@@ -42,7 +41,9 @@ def command() -> None:
 @command.command(cls=GroupedCommand)
 @click.argument("service", shell_complete=name_completion.complete_services)
 @click.option(
-    "--name", metavar="NAME", help="The experiment's name.  [default: SERVICE and a hash of the other flags]"
+    "--name",
+    metavar="NAME",
+    help="The experiment's name.  [default: SERVICE, a hash of the other flags, and a number if needed]",
 )
 @click.option("--abort", metavar="STATUS", help="Answer with this HTTP status code or gRPC status name.")
 @click.option(
@@ -122,10 +123,8 @@ def start(
         "Fault": _build_fault(**params),
     }
     body["Name"] = name or f"{service}-{hashlib.sha256(orjson.dumps(body)).hexdigest()[:6]}"
-    answer = write(api, "PUT", EXPERIMENT, body=body)
+    answer = write(api, "PUT", EXPERIMENT, {} if name else {"numbered": ""}, body)
     experiment: Experiment = answer["Result"]
-    unchecked = None if WARNINGS in api.response_headers else service  # the server names an unknown one
-    warn_unknown_services(api, unchecked, *params["sources"], *services_in_conditions(conditions))
     note_blind_conditions(api, service, conditions, f"the experiment ends if that lasts {QUIET_SPAN_S} s")
     text = f"Started the experiment {experiment['Name']} on {service}. It ends at {experiment['EndsAt']}."
     hint = f"Stop it with: weft chaos stop {experiment['Name']}{api.cluster_flag}"

@@ -6,6 +6,7 @@ An experiment needs service:write on its service. The audit log records each sta
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import count
 from typing import Annotated
 
 from weft.answers import Json, Schema
@@ -18,11 +19,12 @@ from weft.protocol.warning_header import warning_header
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...acl.caller import ReadFilter
+from ...catalog.state import State
 from ...catalog.tables import experiments
-from ...catalog.tables.experiments import EXPERIMENT_MS_MAX, EXPERIMENTS, Experiment
+from ...catalog.tables.experiments import EXPERIMENTS, Experiment
 from ...config_entries import checks
 from ...config_entries.errors import UnreadableEntry
-from ...config_entries.fields import duration, nested, texts
+from ...config_entries.fields import nested, optional_duration, texts
 from ...config_entries.fields import text as text_field
 from ...config_entries.inbound import FaultRule
 from ...config_entries.schema import read, to_document
@@ -45,6 +47,11 @@ from .common_parameters import MAY_READ_SOME
 
 ROUTES = Routes("traffic")
 _NAME = parameters.text("name", "The experiment's name.")
+_NUMBERED = parameters.flag(
+    "numbered",
+    "If a listed experiment has the `Name`, append the first free number. Without this, a new experiment "
+    "replaces an ended one of its name.",
+)
 
 DURATION_MS = 5 * 60 * 1000  # an experiment's default duration
 DURATION_SLACK_MS = 1000  # an experiment's end is set a moment before its start is
@@ -56,7 +63,7 @@ class ExperimentRequest:
 
     name: str = text_field("Name", "The experiment's name.", check=checks.service_name)
     service: str = text_field("Service", "The affected service.", check=checks.service_name)
-    for_ms: int = duration("Duration", "How long the experiment runs.", EXPERIMENT_MS_MAX)
+    for_ms: int | None = optional_duration("Duration", "How long the experiment runs; 5m by default.")
     stop_if: tuple[str, ...] = texts("StopIf", "Early stop conditions.", maximum=experiments.CONDITIONS_MAX)
     fault: FaultRule | None = nested("Fault", FaultRule, "The fault to inject.")
 
@@ -66,6 +73,7 @@ class ExperimentRequest:
     IN_HANDLER,
     answers.Experiment,
     Rights("`service:write` on the service, and `service:read` on those in `StopIf`"),
+    _NUMBERED,
     WARNS,
     CONFLICT,
     review.reviewed,
@@ -79,22 +87,35 @@ async def start(call: Call, body: Annotated[Json, Schema("ExperimentRequest")]) 
     for condition in _parse_conditions(request.stop_if):
         call.caller.require("service", condition.watched_service(request.service), Access.READ)
     now_ms = call.parts.writer.now_ms()
-    row = _build_experiment(request, now_ms, call.caller.accessor_id)
-    stored = call.parts.log.view()[EXPERIMENTS].get((row.name,))
-    if stored and _is_running(stored, now_ms) and _is_repeat(row, stored):
-        row = stored
+    state = call.parts.log.view()
+    is_numbered = _NUMBERED.of(call.query)
+    name = _free_name(state, request.name) if is_numbered else request.name
+    row = _build_experiment(replace(request, name=name), now_ms, call.caller.accessor_id)
+    running = (
+        stored
+        for stored in experiments.running_experiments(state, row.service)
+        if _is_running(stored, now_ms) and (is_numbered or stored.name == name)
+    )
+    if repeated := next(filter(partial(_is_repeat, row), running), None):
+        row = repeated
     else:
         await call.parts.writer.propose(partial(experiments.start_experiment, row=row))
         review.add_effect(call, Effect())
     return call.json(_render_experiment(row, []), warning_header(await start_warnings(call, row)))
 
 
+def _free_name(state: State, stem: str) -> str:
+    names = (f"{stem}-{number}" if number > 1 else stem for number in count(1))
+    return next(name for name in names if (name,) not in state[EXPERIMENTS])
+
+
 def _is_repeat(row: Experiment, stored: Experiment) -> bool:
-    """Whether the two differ only in who has started them, and when."""
-    fault = replace(experiments.decode_fault(row.fault), ends_at=_format_time(stored.ends_ms))
+    """Whether two experiments on one service differ only in name, owner and start."""
+    ends_at = _format_time(stored.ends_ms)
+    fault = replace(experiments.decode_fault(row.fault), name=stored.name, ends_at=ends_at)
     longer_ms = (row.ends_ms - row.started_ms) - (stored.ends_ms - stored.started_ms)
     return (
-        (row.service, row.stop_if) == (stored.service, stored.stop_if)
+        row.stop_if == stored.stop_if
         and experiments.encode_fault(fault) == stored.fault
         and abs(longer_ms) < DURATION_SLACK_MS
     )
@@ -124,6 +145,8 @@ def _read_request(call: Call, body: Json) -> ExperimentRequest:
 def _build_experiment(request: ExperimentRequest, now_ms: int, owner: str) -> Experiment:
     if not request.name or not request.service or request.fault is None:
         raise BadRequest("Name, Service and Fault are required")
+    if request.for_ms == 0:
+        raise BadRequest("Duration: must be more than 0s")
     stop_if = tuple(map(str, _parse_conditions(request.stop_if)))
     ends_ms = now_ms + (request.for_ms or DURATION_MS)
     rule = replace(request.fault, name=request.name, ends_at=_format_time(ends_ms))
@@ -154,9 +177,9 @@ async def list_all(call: Call) -> Reply:
     aggregator = call.parts.server.aggregator
     redacted = [_redact(row, call.read_filter) for row in rows]
     shown = []
-    for row, (count, effect) in zip(redacted, await render_effects(call, redacted), strict=True):
+    for row, (injected, effect) in zip(redacted, await render_effects(call, redacted), strict=True):
         observed = evaluate_stop_conditions(aggregator, row) if _is_running(row, now_ms) else []
-        shown.append(_render_experiment(row, observed, now_ms) | {"Injected": count, "Effect": effect})
+        shown.append(_render_experiment(row, observed, now_ms) | {"Injected": injected, "Effect": effect})
     return call.json(shown)
 
 

@@ -1,5 +1,7 @@
 """`weft chaos`: what its words become, and what it refuses by itself."""
 
+import json
+
 import pytest
 
 from tests.weft_cli.commands.auth_method import MANAGEMENT, guarded
@@ -57,6 +59,10 @@ def test_repeat_is_unchanged_unless_its_input_differs(guarded, capsys):
         assert chaos(f"{named} {flags}") == (1, False), flags
     assert chaos(named.replace("orders", "users")) == (1, False)
     assert chaos("stop exp2") == (1, False)
+    assert chaos("start orders --reset") == (0, False)
+    run(["chaos", "list", "--all", "--format=json", "--http-addr", guarded.http, "--token", MANAGEMENT])
+    resets = [row["Status"] for row in json.loads(capsys.readouterr().out) if row["Fault"].get("Reset")]
+    assert resets == ["ended", "running"]
 
 
 def test_describe_summarizes_fault() -> None:

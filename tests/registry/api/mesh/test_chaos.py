@@ -19,6 +19,8 @@ from tests.support.control_plane.experiments import ABORT, INBOUND, body, one, s
 from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 
+OWNER = 'service "orders" { policy = "write" }'
+
 
 async def test_experiment_can_be_started_listed_and_stopped(client: Client) -> None:
     made = await start(client, Duration="10m", StopIf=["error-rate > 5%"])
@@ -47,6 +49,51 @@ async def test_start_warns_of_a_name_that_nothing_has(client: Client) -> None:
         assert (status, json.loads(headers.get("X-Weft-Warnings", "[]"))) == (200, expected)
 
 
+async def warnings_for_callers(client: Client, *callers: str, **headers: str) -> list[str]:
+    request = body(Fault=ABORT | {"Match": {"Sources": callers}})
+    status, answered, _ = await client.call("PUT", "/v1/mesh/chaos/experiment?numbered", request, **headers)
+    assert status == 200
+    return json.loads(answered.get("X-Weft-Warnings", "[]"))
+
+
+async def test_caller_that_is_no_service_is_named_at_the_start_and_in_the_list(client: Client) -> None:
+    for name in "orders", "catalog":
+        await client.register({"Name": name, "Port": 80, "Connect": {"SidecarService": {}}})
+    warning = "no service katalog is registered; did you mean catalog?"
+    assert await warnings_for_callers(client, "katalog") == [warning]
+    assert (await one(client))["Effect"].endswith(f": {warning}")
+    assert await warnings_for_callers(client, "catalog", "web@east") == []
+    assert await warnings_for_callers(client, "catalog-sidecar-proxy") == [
+        "catalog-sidecar-proxy is a sidecar, which goes by the name of its service"
+    ]
+
+
+async def test_warning_does_not_tell_whether_a_hidden_caller_exists() -> None:
+    async with running_registry(acl=AclSettings()) as client:
+        management = await bootstrap(client)
+        for name in "orders", "catalog":
+            await client.call("PUT", "/v1/agent/service/register", {"Name": name}, X_Consul_Token=management)
+        await make(client, management, "/v1/acl/policy", {"Name": "mine", "Rules": OWNER})
+        token = await make(client, management, "/v1/acl/token", {"Policies": [{"Name": "mine"}]})
+        assert await warnings_for_callers(client, "catalog", "katalog", X_Consul_Token=token["SecretID"]) == [
+            f"no service {name} is registered that this token may read" for name in ("catalog", "katalog")
+        ]
+
+
+async def test_numbered_experiment_replaces_no_other(client: Client) -> None:
+    async def numbered(**fields) -> str:
+        return json.loads(await client.put("/v1/mesh/chaos/experiment?numbered", body(**fields)))["Name"]
+
+    assert await numbered() == "exp1"
+    await client.call("DELETE", "/v1/mesh/chaos/experiments")
+    assert [await numbered(), await numbered(), await numbered(Duration="1m")] == [
+        "exp1-2",
+        "exp1-2",
+        "exp1-3",
+    ]
+    assert (await one(client))["Status"] == "ended"
+
+
 async def test_duration_defaults_to_five_minutes(client: Client) -> None:
     await start(client)
     row = client.registry.log.view()[EXPERIMENTS].get(("exp1",))
@@ -57,6 +104,8 @@ async def test_duration_defaults_to_five_minutes(client: Client) -> None:
 async def test_invalid_experiment_error_gives_field(client: Client) -> None:
     for fields, says in (
         ({"Duration": "25h"}, b"Duration: must be from 0s to 24h"),
+        ({"Duration": "0s"}, b"Duration: must be more than 0s"),
+        ({"Duration": 0}, b"Duration: must be more than 0s"),
         ({"StopIf": ["error-rate"]}, b"StopIf[0]: 'error-rate': write error-rate>5%"),
         ({"Fault": {}}, b"Fault: give Abort, Delay, BytesPerSecond or Reset"),
         ({"Fault": None}, b"Fault: is required"),

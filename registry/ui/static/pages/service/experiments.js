@@ -23,7 +23,10 @@ export default async function experiments({ page, name, body, rights }) {
     await dialog(
       `Inject a fault into ${name}`,
       "Start",
-      (values) => send("PUT", "mesh/chaos/experiment", { json: experimentOf(name, values) }),
+      (values) => {
+        const query = { numbered: !values.name.trim() };
+        return send("PUT", "mesh/chaos/experiment", { query, json: experimentOf(name, values) });
+      },
       fields(name),
     );
     await page.refresh();
@@ -43,7 +46,13 @@ export default async function experiments({ page, name, body, rights }) {
       title: "Status",
       value: (experiment) => experiment.Status,
       order: (experiment) => Number(!runs(experiment)),
-      cell: (experiment) => badge(runs(experiment) ? "warn" : "idle", experiment.Status),
+      cell: (experiment) =>
+        h(
+          "div",
+          { class: "row" },
+          badge(runs(experiment) ? "warn" : "idle", experiment.Status),
+          rights.write && runs(experiment) && button("Stop", () => stop(experiment), "danger"),
+        ),
     },
     {
       title: "Fault",
@@ -67,11 +76,6 @@ export default async function experiments({ page, name, body, rights }) {
       ],
     },
   ];
-  if (rights.write)
-    columns.push({
-      title: "Action",
-      cell: (experiment) => runs(experiment) && button("Stop", () => stop(experiment), "danger"),
-    });
   const list = table({
     label: "Experiments",
     columns,
@@ -104,7 +108,7 @@ function fields(service) {
     h(
       "div",
       { class: "fields" },
-      field("Name", "name", { value: `${service}-fault`, required: true }),
+      field("Name", "name", { placeholder: `${service}-fault`, hint: "Empty for a free one." }),
       field("Duration", "duration", { value: "5m", required: true }),
       field("Percent of requests", "percent", {
         api: "Percent",
@@ -136,7 +140,7 @@ function fields(service) {
 function experimentOf(service, { name, duration, percent, status, delay, source, stopIf }) {
   if (!status && !delay) throw new Error("Fill in HTTP status, Delay, or both.");
   return {
-    Name: name.trim(),
+    Name: name.trim() || `${service}-fault`,
     Service: service,
     Duration: duration.trim(),
     StopIf: lines(stopIf),

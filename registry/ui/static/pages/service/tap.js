@@ -22,10 +22,10 @@ const TONES = { ok: "good", client_error: "warn", failed: "bad", given_up: "bad"
 /** @type {import("../../lib/table.js").Column<Call>[]} */
 const COLUMNS = [
   { title: "Time", cell: (call) => clock(call.time * 1000) },
-  { title: "Call", cell: (call) => `${call.source ?? "unknown"} → ${call.destination}` },
-  { title: "Request", cell: (call) => h("code", {}, call.method, " ", call.path) },
   { title: "Outcome", cell: outcome },
   { title: "Status", cell: statusOf },
+  { title: "Call", cell: (call) => `${call.source ?? "unknown"} → ${call.destination}` },
+  { title: "Request", cell: (call) => h("code", {}, call.method, " ", call.path) },
   {
     title: "Duration",
     numeric: true,
