@@ -220,3 +220,20 @@ def test_rules_of_a_killed_instance_do_not_block_the_next_on_its_ports(site):
     wait(lambda: site.passes("next"), "it passes")
     assert site.outside(9071) == 200 and send_and_close(vm, 9171, 1003)
     site.stop("next", run)
+
+
+def test_address_of_mesh_discovery_is_guarded_from_its_first_use(site):
+    vm = site.vm
+    site.put(Kind="service-intentions", Name="notes", Sources=[{"Name": "finder", "Action": "allow"}])
+    notes = site.start("notes", f"run --service notes --port 9081 --drain-timeout 0 -- {SERVER} 9081")
+    wait(lambda: site.passes("notes"), "it passes")
+    flags = "--user 1001 --mesh-discovery --discovery-addr 127.0.0.1:8510 --drain-timeout 0"
+    finder = site.start("finder", f"run --service finder {flags} -- sleep 600")
+    token = '-H "X-Consul-Token: $WEFT_HTTP_TOKEN"'
+    look_up = f"curl -q -sf {token} 127.0.0.1:8510/v1/catalog/service/notes"
+    (row,) = wait(lambda: json.loads(vm.run(look_up)), "it finds the service")
+    assert not send_and_close(vm, row["ServicePort"], 1003)
+    url = f"{row['ServiceAddress']}:{row['ServicePort']}"
+    assert [status(vm, url, as_user(uid)) for uid in (1001, 1003)] == [200, 0]
+    site.stop("finder", finder)
+    site.stop("notes", notes)
