@@ -2,8 +2,9 @@
 
 from ..config_entries.canary import NO_VERSION, VERSION_KEY
 from ..config_entries.fields import TEXT_CHARS_MAX
+from .health import read_connect_nodes
 from .state import State
-from .tables.services import SERVICES, SERVICES_BY_CONNECT, Service
+from .tables.services import SERVICES, Service
 
 InstanceId = tuple[str, str]
 """A node's name and a service's id."""
@@ -17,6 +18,6 @@ def version_of_endpoint(state: State, row: Service) -> str:
 
 
 def versions_in_mesh(state: State, service: str) -> dict[InstanceId, str]:
-    """Returns the version of each instance in the mesh, healthy or not."""
-    rows = state[SERVICES_BY_CONNECT].prefix((service,))
+    """Returns the version of each instance that takes calls in the mesh, healthy or not."""
+    rows = (entry.service for entry in read_connect_nodes(state, service).rows)
     return {(row.node, row.id): version_of_endpoint(state, row) for row in rows}

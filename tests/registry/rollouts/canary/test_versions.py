@@ -8,6 +8,7 @@ from registry.rollouts.canary.losers import MEMORY_S, Losers
 from tests.support.control_plane.canaries import V2, bad, canary, ended, write
 from tests.support.control_plane.registry import running_registry
 from tests.support.waiting import until
+from weft.protocol.supervised import APPLICATION_CHECK
 
 CANARY = {"Kind": "service-canary", "Name": "orders", "Version": "1.5", "Steps": [10, 100], "Interval": "1m"}
 A, B = ("vm1", "orders"), ("vm2", "orders")
@@ -74,6 +75,17 @@ async def test_edit_of_the_splitter_does_not_end_it_and_a_promotion_can_be_rolle
         assert (await status(client))["Losers"] == ["1.4"]
         await client.put("/v1/mesh/canary/rollback/orders")
         assert (await status(client))["Losers"] == ["1.5"]
+
+
+async def test_job_under_the_services_name_is_no_loser():
+    async with running_registry() as client:
+        await first_step(client)
+        check = {"CheckID": "service:migration", "Name": APPLICATION_CHECK, "TTL": "1h"}
+        await client.register(
+            {"Name": "orders", "ID": "migration", "Check": check, "Connect": {"SidecarService": {}}}
+        )
+        await client.put("/v1/mesh/canary/promote/orders")
+        assert (await status(client))["Losers"] == ["1.4"]
 
 
 async def test_promotion_is_not_rolled_back_to_a_version_that_is_gone():
