@@ -29,6 +29,7 @@ from .multi_value import OnAmbiguity
 from .peer_checks import checkers_by_target
 from .routing import SPLIT_SALT, RouteRule
 from .selection import select
+from .timeouts import request_timeout
 from .tokens import needs_remote_keys
 from .verdicts import lacking_key_sets
 
@@ -102,6 +103,7 @@ class InboundExplanation:
     faults: tuple[Fault, ...] = ()
     requests_max: int = 0  # the MaxInboundRequests that the request counts towards
     is_unknown: bool = False  # only a sidecar has the keys to check the request's token
+    timeout_s: float = 0.0  # the shortest time-out that a delay counts against; 0: none
 
 
 def build_request(method: str, path: str, headers: Sequence[tuple[str, str]], authority: str) -> Head:
@@ -298,9 +300,12 @@ def _forbid_random() -> float:
 
 
 def explain_inbound(
-    called: Snapshot, caller: SpiffeId, fields: Sequence[Field], wall: float
+    called: Snapshot, caller: SpiffeId, fields: Sequence[Field], wall: float, route: Route | None = None
 ) -> InboundExplanation:
-    """Explains a request's arrival at `called`. Omits faults that have expired by `wall` (Unix seconds)."""
+    """Explains a request's arrival at `called`, by the caller's `route` if that is known.
+
+    Omits faults that have expired by `wall` (Unix seconds).
+    """
     inbound = called.inbound
     admission = inbound.admission
     verdict = Authorizer(inbound.rules, inbound.default_allow, admission).decide(caller)
@@ -321,7 +326,11 @@ def explain_inbound(
     limits = limits_for(admission, result.head, name)
     is_tcp = head.method == b"CONNECT" or inbound.app_protocol is Protocol.TCP
     requests_max = 0 if is_tcp else inbound.port_requests_max or inbound.requests_max
-    return InboundExplanation(None, result.reason, path, limits, ahead, requests_max)
+    timeouts_s = [inbound.app_policy.request_timeout_s, request_timeout(Block(head, NO_EXTRA))]
+    if route:
+        timeouts_s += route.timeout_s, route.idle_s, route.retry.per_try_s if route.retry else 0
+    timeout_s = 0 if head.method == b"CONNECT" else min(filter(None, timeouts_s), default=0)
+    return InboundExplanation(None, result.reason, path, limits, ahead, requests_max, timeout_s=timeout_s)
 
 
 def limits_for(admission: Admission, head: Head, caller: str) -> tuple[RateLimit, ...]:

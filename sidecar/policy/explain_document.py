@@ -1,7 +1,7 @@
 """Sans-IO. Converts an explanation to JSON, which `explain_tree` can draw."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from weft.protocol.instance_states import REPORTED, Rank
 from weft.protocol.peers import qualified
@@ -17,13 +17,24 @@ from .explain import (
     list_conditions,
     may_serve,
 )
+from .faults import late_shares
 from .score import HALF_LIFE_MIN_S
 
 Json = dict[str, Any]
 Origins = Mapping[str, Sequence[str]]
 """Maps a setting, such as "route/web/canary", to the config entries that define it."""
-CallerStates = Mapping[tuple[str, str], Mapping[str, int] | None]
-"""Maps an instance's (node, id) to the number of sidecars by state, or to None if that is not known."""
+
+
+class Observed(NamedTuple):
+    """What sidecars have lately reported of one instance."""
+
+    states: Mapping[str, int] | None  # the number of the source's sidecars by state, or None if not known
+    answered: int  # calls that have not failed
+    undelivered: int  # calls for which its sidecar could not reach the application
+
+
+Observations = Mapping[tuple[str, str], Observed]
+"""By an instance's node and id."""
 
 
 def outbound_json(upstream: str, result: OutboundExplanation, origins: Origins) -> Json:
@@ -115,15 +126,18 @@ def _target_json(status: TargetStatus, origins: Origins) -> Json:
     }
 
 
-def add_caller_states(document: Json, states_of: Callable[[str], CallerStates]) -> None:
-    """Adds `CallerStates` and `Rank` to the instances in `document` that are configured to get requests.
+def add_observations(document: Json, observe: Callable[[str], Observations]) -> None:
+    """Adds `CallerStates`, `Rank` and `Undelivered` to the instances that are configured to get requests.
 
-    `states_of(service)` returns the instance states that the calling service's sidecars last reported.
+    `observe(service)` returns what sidecars have reported of that service's instances.
     """
     for target in document.get("Targets", {}).values():
-        states = states_of(qualified(target["Service"], target["Peer"]))
+        observations = observe(qualified(target["Service"], target["Peer"]))
         for instance in target["Instances"]:
-            counts = states.get((instance["Instance"].split("/")[1], instance["ServiceID"]))
+            place = instance["Instance"].split("/")[1], instance["ServiceID"]
+            counts, answered, undelivered = observations.get(place, Observed(None, 0, 0))
+            if undelivered and instance["Takes"]:
+                instance |= {"Undelivered": undelivered, "Answered": answered}
             if instance.get("Unknown") and not counts:
                 continue  # callers do not report an instance that has not answered them
             is_in_panic = instance.get("Status") == "critical" and not instance.get("Unknown")
@@ -158,7 +172,11 @@ def inbound_json(result: InboundExplanation, origins: Origins) -> Json:
         "From": _origins_of(origins, name),
         "Path": result.path,
         "RateLimits": [rate_limit_json(limit, origins) for limit in result.limits],
-        "Faults": [_fault_json(fault, origins) for fault in result.faults],
+        "Faults": [
+            _fault_json(fault, origins) | {"TimedOutPercent": round(100 * late, 1)}
+            for fault, late in zip(result.faults, late_shares(result.faults, result.timeout_s), strict=True)
+        ],
+        "TimeoutS": result.timeout_s,
         **({"MaxInboundRequests": result.requests_max} if result.requests_max else {}),
         **({"Unknown": result.reason} if result.is_unknown else {}),
     }

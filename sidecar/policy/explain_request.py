@@ -16,13 +16,13 @@ from weft.protocol.ports import split_port, with_port, without_port
 
 from ..config.gateways import EgressGateway, MeshGateway
 from ..config.ingress import Ingress
-from ..config.traffic import Upstream
+from ..config.traffic import Route, Upstream
 from ..h2.block import Head
 from ..h2.errors import StreamFault
 from .admit import RefusalKind
 from .compile import compile_snapshot
 from .explain import InboundExplanation, build_request, explain_inbound, explain_outbound, explain_peer_checks
-from .explain_document import Json, inbound_json, outbound_json
+from .explain_document import Json, Observations, add_observations, inbound_json, outbound_json
 from .explain_filters import describe_sidecar
 from .explain_gateways import (
     NO_RULE,
@@ -88,9 +88,11 @@ class ProxyView:
 @dataclass(frozen=True)
 class Explainer:
     """Explains how the proxies would handle a request.
-    `view(service, instance)` returns a proxy's configuration, and may raise Unexplained."""
+    `view(service, instance)` returns a proxy's configuration, and may raise Unexplained. `observe(service)`
+    returns what sidecars have reported of its instances."""
 
     view: Callable[[str, str], ProxyView]
+    observe: Callable[[str], Observations]
     now_unix_s: float
 
     def explain(self, source: str, destination: str, call: Request, instance: str = "") -> Json:
@@ -100,6 +102,7 @@ class Explainer:
             return document | {"Outcomes": list_outcomes(document, hides_instances=False)}
         caller = self.view(source, instance)
         document = self._explain_local_call(caller, source, destination, call)
+        add_observations(document, self.observe)
         is_filtered = bool(caller.body.get("FilteredByACLs"))
         return document | {"Outcomes": list_outcomes(document, hides_instances=is_filtered)}
 
@@ -203,8 +206,10 @@ class Explainer:
                     arrival = inbound_json(refusal, {})
             else:
                 identity = caller.snapshot.identity
-                arrival = self._explain_inbound(identity, to.service, fields, to.port, to.subset)
-            arrivals[target] = arrival | {"Service": to.destination}
+                arrival = self._explain_inbound(
+                    identity, to.service, fields, to.port, to.subset, result.route
+                )
+            arrivals[target] = arrival | {"Service": to.destination, "Protocol": upstream.protocol.value}
         return document | {"Crossings": crossings, "Arrivals": arrivals}
 
     def _explain_peer_call(self, source: str, destination: str, call: Request) -> Json:
@@ -223,13 +228,14 @@ class Explainer:
             raise Unexplained(f"there is no established peering {peer}; see `weft peering status`")
         caller = SpiffeId(domain, "any", name)  # "any": intentions ignore the datacenter
         result = self._explain_inbound(caller, service, call.to_head(service).fields, port)
+        protocol = (called.snapshot.inbound.for_port(port) or called.snapshot.inbound).app_protocol
         return {
             "Source": source,
             "Destination": destination,
             "Index": called.body["Index"],
             "Request": call.to_json(),
             "Export": called.body.get("Exports", {}).get(peer),
-            "Arrivals": {destination: {"Service": destination, **result}},
+            "Arrivals": {destination: {"Service": destination, "Protocol": protocol.value, **result}},
         }
 
     def _explain_inbound(
@@ -239,6 +245,7 @@ class Explainer:
         fields: Any,
         port: str,
         subset: str = "",
+        route: Route | None = None,
         *,
         asks_on: bool = True,
     ) -> Json:
@@ -256,7 +263,9 @@ class Explainer:
             if (inbound := snapshot.inbound.for_port(port)) is None:
                 instance = called.body["Instance"]
                 return {"Unknown": f"{instance} has no port {port}; add it to the service's Ports"}
-            result = explain_inbound(replace(snapshot, inbound=inbound), caller, fields, self.now_unix_s)
+            result = explain_inbound(
+                replace(snapshot, inbound=inbound), caller, fields, self.now_unix_s, route
+            )
             asked = [authorizer.upstream] if (authorizer := inbound.admission.ext_authz) and asks_on else []
             filters = [*describe_sidecar(inbound), *self._authorizer_warnings(called, asked)]
             plaintext = {"Plaintext": str(inbound.plaintext)} if inbound.plaintext else {}
@@ -270,7 +279,9 @@ class Explainer:
         linked = by_name.get((service, subset, port))
         if linked is None:
             return {"Unknown": f"egress gateway {gateway} leaves it out; see `weft proxies`"}
-        result = explain_inbound(replace(snapshot, inbound=linked.inbound), caller, fields, self.now_unix_s)
+        result = explain_inbound(
+            replace(snapshot, inbound=linked.inbound), caller, fields, self.now_unix_s, route
+        )
         if linked.is_forbidden and not result.refused:
             result = InboundExplanation(
                 RefusalKind.DENIED, f"{result.reason}, but not the allow-list", result.path

@@ -5,7 +5,7 @@ from typing import Any
 
 from weft.protocol.instance_states import Rank, State
 
-from .explain_outcomes import REFUSAL_STATUSES, live_instances
+from .explain_outcomes import REFUSAL_STATUSES, is_tcp, live_instances
 
 Json = dict[str, Any]
 Node = tuple[str, list[Any]]  # a line, and the nodes under it
@@ -187,24 +187,24 @@ def _split_nodes(document: Json) -> Iterator[Node]:
         target = document["Targets"][side["Target"]]
         share = "its hash sends the request" if side["ByHash"] else f"{side['Percent']:g} % of requests go"
         origin = [*document["SplitFrom"], *target["From"]]
-        under = [*_target_nodes(document, target, _inbound_nodes(document["Arrivals"][side["Target"]]))]
+        under = [*_target_nodes(document, target, document["Arrivals"][side["Target"]])]
         yield f"{share} to {side['Target']}{_cite(origin)}", under
 
 
-def _target_nodes(document: Json, target: Json, arrival: list[Node]) -> Iterator[Node]:
+def _target_nodes(document: Json, target: Json, arrival: Json) -> Iterator[Node]:
     """Yields the tree nodes that describe a target's balancing, instances and fail-over.
-    `arrival` holds the nodes for the called sidecar's decision."""
+    `arrival` is the called sidecar's decision."""
     rules: list[Node] = [(line, []) for line in _format_policy(target["Policy"])]
     weighed = ", weighted by latency" if target.get("WeighsLatency") else ""
     yield f"the sidecar balances by {target['Balance']}{weighed}{_cite(target['PolicyFrom'])}", rules
     yield _instances_node(target)
     instead = target["Instead"]
     if not instead:
-        yield from arrival if live_instances(target) else [_no_instance_node(arrival)]
+        yield from _inbound_nodes(arrival) if live_instances(target) else [_no_instance_node(arrival)]
 
     def steps_of(name: str) -> list[Node]:
         if name == instead:
-            return [_instances_node(document["Targets"][name]), *arrival]
+            return [_instances_node(document["Targets"][name]), *_inbound_nodes(arrival)]
         return _other_target_nodes(document, name, target)
 
     if target["Shares"]:
@@ -223,9 +223,13 @@ def _target_nodes(document: Json, target: Json, arrival: list[Node]) -> Iterator
             yield f"the sidecar {verb} fail over to {name}", steps_of(name)
 
 
-def _no_instance_node(arrival: list[Node]) -> Node:
-    line = "no instance is available, so the caller gets 503 or UNAVAILABLE"
-    return line, [("if there were one:", arrival)]
+def _no_instance_node(arrival: Json) -> Node:
+    line = f"no instance is available, so the caller gets {_status(arrival, '503 or UNAVAILABLE')}"
+    return line, [("if there were one:", _inbound_nodes(arrival))]
+
+
+def _status(arrival: Json, of_http: str) -> str:
+    return "a reset" if is_tcp(arrival) else of_http
 
 
 def _other_target_nodes(document: Json, name: str, shown: Json | None = None) -> list[Node]:
@@ -273,6 +277,10 @@ def _format_instance(instance: Json, chosen: str) -> str:
     name = f"{instance['ServiceID']} at {instance['Address']}"
     if not instance["Takes"]:
         return f"{name} is {instance['Rank'] or 'left out'}: {instance['Out']}"
+    if undelivered := instance.get("Undelivered"):
+        return (
+            f"{name} takes requests, but {_plural(undelivered, 'recent call')} did not reach its application"
+        )
     is_chosen = chosen == instance["Instance"]
     if instance["Rank"]:
         return f"{name} is {'chosen by hash, and ' * is_chosen}{_format_rank(instance['CallerStates'])}"
@@ -302,17 +310,18 @@ def _decision_node(arrival: Json) -> Node:
     if "Unknown" in arrival:
         return f"the decision of {arrival['Service']} is not known: {arrival['Unknown']}", []
     if not arrival["Allowed"]:
-        status = REFUSAL_STATUSES[arrival["Refused"]]
+        status = _status(arrival, str(REFUSAL_STATUSES[arrival["Refused"]]))
         return (
             f"{arrival['Service']} refuses it with {status}: {arrival['Reason']}{_cite(arrival['From'])}",
             [],
         )
     under: list[Node] = [(_format_limit(rate_limit), []) for rate_limit in arrival["RateLimits"]]
-    under += [(_format_fault(fault), []) for fault in arrival["Faults"]]
+    under += [(_format_fault(fault, arrival), []) for fault in arrival["Faults"]]
     if slots := arrival.get("MaxInboundRequests"):
         under.append((f"MaxInboundRequests limits each instance to {slots} at once", []))
     under += [(description, []) for description in arrival.get("Filters", ())]
-    line = f"{arrival['Service']} allows the request for {arrival['Path']}: {arrival['Reason']}"
+    what = "connection" if is_tcp(arrival) else f"request for {arrival['Path']}"
+    line = f"{arrival['Service']} allows the {what}: {arrival['Reason']}"
     return f"{line}{_cite(arrival['From'])}", under
 
 
@@ -322,15 +331,17 @@ def _format_limit(limit: Json) -> str:
     return f"rate limit {limit['Name']} allows {rate}{_cite(limit['From'])}"
 
 
-def _format_fault(fault: Json) -> str:
+def _format_fault(fault: Json, arrival: Json) -> str:
     abort = fault["Abort"]
     does = [
         f"a delay ({fault['Delay']})" if fault["Delay"] else "",
-        f"status {abort['HTTPStatus']} (gRPC {abort['GRPCStatus']})" if abort else "",
+        _status(arrival, f"status {abort['HTTPStatus']} (gRPC {abort['GRPCStatus']})") if abort else "",
         "a reset" if fault["Reset"] else "",
         f"a limit of {fault['BytesPerSecond']} bytes/s" if fault["BytesPerSecond"] else "",
     ]
     effects = " and ".join(filter(None, does))
+    if late := fault["TimedOutPercent"]:
+        effects += f", and {late:g} % of those time out after {arrival['TimeoutS']:g} s"
     return (
         f"fault {fault['Name']} hits {fault['Percent']:g} % of requests with {effects}{_cite(fault['From'])}"
     )

@@ -1,7 +1,8 @@
 """Sans-IO. Fault injection: picks at random the faults that apply to one request."""
 
 import math
-from collections.abc import Callable, Iterable
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from weft.kernel.token_bucket import Bucket
@@ -21,6 +22,7 @@ _HTTP_OF_GRPC = {
     1: 499, 3: 400, 4: 504, 5: 404, 6: 409, 7: 403, 8: 429, 9: 400, 10: 409, 11: 400, 12: 501, 14: 503,
     16: 401,
 }  # fmt: skip
+_QUANTILES = 1000  # so a share of late requests is exact to 0.1 %
 _UNKNOWN = 2
 _SERVER_ERROR = 500
 
@@ -112,6 +114,27 @@ def sample_delay(delay: Delay, point: float) -> float:
     else:
         drawn = -delay.mean_s * math.log1p(-point)
     return min(max(drawn, delay.least_s), delay.most_s)
+
+
+def late_shares(faults: Sequence[Fault], timeout_s: float) -> list[float]:
+    """For each fault, the fraction of the requests that it hits whose delay reaches `timeout_s`.
+
+    Of the other faults' delays, it adds only what every request gets.
+    """
+    certain_s = [
+        sample_delay(fault.delay, 0) if fault.delay and fault.ppm == PPM_MAX else 0 for fault in faults
+    ]
+    return [
+        _share_from(fault.delay, timeout_s - (sum(certain_s) - own_s)) if fault.delay and timeout_s else 0
+        for fault, own_s in zip(faults, certain_s, strict=True)
+    ]
+
+
+def _share_from(delay: Delay, seconds: float) -> float:
+    shorter = bisect_left(
+        range(_QUANTILES), seconds, key=lambda at: sample_delay(delay, (at + 0.5) / _QUANTILES)
+    )
+    return 1 - shorter / _QUANTILES
 
 
 class Pacer(Bucket):

@@ -30,7 +30,7 @@ class Outcome(TypedDict):
         "A gateway has `stopped` a request that it does not pass on.",
     ]
     Reason: str
-    Status: Annotated[int, "The HTTP status with which a sidecar answers, or 0."]
+    Status: Annotated[int, "The HTTP status with which a sidecar answers, or 0, as for TCP."]
     Percent: Annotated[float, "Of such requests."]
 
 
@@ -55,7 +55,8 @@ class Explanation(TypedDict):
             dict[str, Json],
             "The instances of each target. An instance's `Rank` is `preferred`, `avoided`, `excluded`, or "
             "empty if it is left out for another reason or nothing is known. Its `CallerStates` counts the "
-            "source's sidecars, as in `/v1/mesh/service`.",
+            "source's sidecars, as in `/v1/mesh/service`. If its sidecar has not reached the application "
+            "in the last 30 s, `Undelivered` counts those calls, and `Answered` the ones that did not fail.",
         ]
     ]
     Crossings: NotRequired[list[Crossing]]

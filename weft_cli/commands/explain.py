@@ -17,7 +17,7 @@ from ..options.basic import parse_pair
 from ..views.output import say, show_json, takes_format
 
 if TYPE_CHECKING:
-    from sidecar.policy.explain_document import CallerStates
+    from sidecar.policy.explain_document import Observations
     from sidecar.policy.explain_request import ProxyView
 
 GRPC_FIELDS = (("content-type", "application/grpc"), ("te", "trailers"))
@@ -71,7 +71,7 @@ def command(
     Each instance is preferred, avoided or excluded, and the output says why. The registry excludes an
     instance. The other two come from the last reports of all sidecars of SOURCE, and need a leader. These
     reports do not change the shares and fail-overs shown. The output also names the instances that SOURCE has
-    failed to connect to.
+    failed to connect to, and those whose sidecar has not reached its application in the last 30 s.
 
     Write NAME@PEER for a service of a peered cluster. If DESTINATION is such a service, the output also shows
     the peering, the peer's export of the service, the age of that data, and the mesh gateways. It names any
@@ -86,7 +86,6 @@ def command(
 
       weft explain web orders --path /v2/items --header x-beta=1
     """
-    from sidecar.policy.explain_document import add_caller_states
     from sidecar.policy.explain_request import Explainer, Request
     from sidecar.policy.explain_tree import render_tree
 
@@ -97,10 +96,9 @@ def command(
         method = "POST"
         path = f"/{grpc.lstrip('/')}"
         fields = [*GRPC_FIELDS, *fields]
-    explainer = Explainer(partial(_fetch_proxy_view, api), time.time())
+    explainer = Explainer(partial(_fetch_proxy_view, api), cache(partial(_observe, api, source)), time.time())
     request = Request(method, path, fields, host, port or 0)
     document = explainer.explain(source, destination, request, instance)
-    add_caller_states(document, cache(partial(_caller_states, api, source)))
     called = {arrival["Service"] for arrival in document["Arrivals"].values()}
     if gaps := _unsupported_settings(api, {source, *called}):
         document["Gaps"] = gaps
@@ -150,12 +148,19 @@ def _unsupported_settings(api: ApiClient, services: set[str]) -> dict[str, list[
     return instances
 
 
-def _caller_states(api: ApiClient, source: str, service: str) -> CallerStates:
+def _observe(api: ApiClient, source: str, service: str) -> Observations:
+    from sidecar.policy.explain_document import Observed
+
     try:
         traffic: ServiceTraffic = api.get(f"/v1/mesh/service/{service}", source=source)
     except ApiError:  # only a leader has the figures, and the token may not read the service
         return {}
-    return {(row["Node"], row["ID"]): row.get("CallerStates") for row in traffic["Instances"]}
+    return {
+        (row["Node"], row["ID"]): Observed(
+            row.get("CallerStates"), row["Requests"] - row["Errors"], row["Reasons"].get("app_unreachable", 0)
+        )
+        for row in traffic["Instances"]
+    }
 
 
 def _unreachable_instances(api: ApiClient, source: str, called: set[str]) -> list[Unreachable]:

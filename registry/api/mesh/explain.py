@@ -1,7 +1,7 @@
 """`POST /v1/mesh/explain`: `weft explain` for browsers, which cannot run the sidecar's code."""
 
 from functools import cache, partial
-from typing import Annotated, TypedDict
+from typing import TYPE_CHECKING, Annotated, TypedDict
 
 from weft.answers.explanation import Explanation
 from weft.answers.marks import NEEDED
@@ -14,7 +14,9 @@ from ...catalog.imported import read_qualified
 from ...catalog.state import WatchKey
 from ...catalog.tables.services import split_instance_key
 from ...errors import NotFound
-from ...measurements.flows import Callers, Pair, sum_states
+from ...measurements.flows import sum_states
+from ...measurements.reasons import APP_UNREACHABLE, unpack_reasons
+from ...measurements.tally import INSTANCE, Tally
 from ..http.declare import Routes, first
 from ..http.errors import BadRequest
 from ..http.handling import ReadRequest, ReadResult, read_result
@@ -22,7 +24,11 @@ from ..http.operation import Status, Text
 from ..http.permission import IN_HANDLER
 from ..http.route import at_leader
 from .service_states import count_by_state
+from .traffic_view import WINDOW_S
 from .view import MAY_SEE_PROXY, readable_view, render_metadata
+
+if TYPE_CHECKING:
+    from sidecar.policy.explain_document import Observations
 
 ROUTES = Routes("traffic")
 
@@ -64,7 +70,6 @@ def explain(reading: ReadRequest, body: Annotated[ExplainRequest, "Up to 16 KiB.
     The leader answers. With `stale`, a follower does, and leaves out whether instances are preferred or
     avoided.
     """
-    from sidecar.policy.explain_document import add_caller_states
     from sidecar.policy.explain_request import Explainer, ProxyView, Request, Unexplained
     from sidecar.policy.explain_tree import build_nodes
 
@@ -93,31 +98,38 @@ def explain(reading: ReadRequest, body: Annotated[ExplainRequest, "Up to 16 KiB.
         return ProxyView(render_metadata(reading, service, compiled), compiled.resources.values())
 
     load_proxy(entrance, "")  # load this proxy here, so that an error stays a 403 or 404, not a 400
-    explainer = Explainer(load_proxy, now_unix_s=reading.parts.writer.now_ms() / 1000)
+    explainer = Explainer(
+        load_proxy, cache(partial(_observe, reading, source)), now_unix_s=reading.parts.writer.now_ms() / 1000
+    )
     try:
         document = explainer.explain(source, destination, Request(*request))
     except UsageError as error:
         raise BadRequest(str(error)) from None
-    aggregator = reading.parts.server.aggregator
-    aggregator.now()  # notices a change of leader
-    if aggregator.leads:  # a follower, which answers `?stale`, lacks the reports of most sidecars
-        states = sum_states(aggregator.store.gauges.open_counts()[1])
-        add_caller_states(document, partial(_caller_states, reading, states, source))
     return read_result(reading.state.read(None, *sorted(keys)), document | {"Steps": build_nodes(document)})
 
 
-def _caller_states(
-    reading: ReadRequest, states: dict[Pair, Callers], source: str, service: str
-) -> dict[Pair, dict[str, int]]:
-    """Counts for each instance of `service` the sidecars of `source` by the state that they report for it.
+def _observe(reading: ReadRequest, source: str, service: str) -> Observations:
+    """Returns what `/v1/mesh/service` tells the command line of the instances of `service`.
 
-    The keys are (node, instance id). No ACL filter is needed, because the explanation lists only the
-    instances that the token may read.
+    No ACL filter is needed, because the explanation lists only the instances that the token may read.
     """
+    from sidecar.policy.explain_document import Observed
+
+    aggregator = reading.parts.server.aggregator
+    now = aggregator.now()  # notices a change of leader
+    if not aggregator.leads:  # a follower, which answers `?stale`, lacks the reports of most sidecars
+        return {}
+    states = sum_states(aggregator.store.gauges.open_counts()[1])
     reported = {
         split_instance_key(key)[1:]: callers for (key, name), callers in states.items() if name == service
     }
+    parts = aggregator.store.parts.edges(now, WINDOW_S, lambda part: part[:2] == (INSTANCE, service))
+    tallies = {split_instance_key(part.name)[1:]: tally for part, tally in parts.items()}
     registered = {(row.node.name, row.service.id) for row in read_qualified(reading.state, service).rows}
-    return {
-        instance: count_by_state(reported.get(instance), source) for instance in registered | reported.keys()
-    }
+    observations = {}
+    for place in registered | reported.keys():
+        tally = tallies.get(place) or Tally()
+        undelivered = unpack_reasons(tally.reasons).get(APP_UNREACHABLE, 0)
+        counts = count_by_state(reported.get(place), source)
+        observations[place] = Observed(counts, tally.ended - tally.failed, undelivered)
+    return observations

@@ -5,13 +5,15 @@ import pytest
 from sidecar.policy.explain_outcomes import list_outcomes
 
 LIVE = {"Takes": True, "Status": "passing"}
-ALLOWED = {"Service": "orders", "Allowed": True, "Faults": []}
-DENIED = {"Service": "orders", "Allowed": False, "Refused": "denied", "Reason": "an intention denies it"}
+DOWN = LIVE | {"Undelivered": 3, "Answered": 0}
+FAILING = {"CallerStates": {"failing": 1}}
+ALLOWED = {"Service": "orders", "Protocol": "http", "Allowed": True, "Faults": []}
+DENIED = ALLOWED | {"Allowed": False, "Refused": "denied", "Reason": "an intention denies it"}
 
 
 def fault(percent, status=0, *, reset=False):
     abort = {"HTTPStatus": status} if status else None
-    return {"Name": "drill", "Percent": percent, "Abort": abort, "Reset": reset}
+    return {"Name": "drill", "Percent": percent, "Abort": abort, "Reset": reset, "TimedOutPercent": 0}
 
 
 def routed(*sides):
@@ -48,6 +50,14 @@ def outcomes(document, *, hides_instances=False):
         ),
         (routed((100, [LIVE], ALLOWED | {"Egress": {"Trouble": "no instance"}})), [("stopped", 0, 100)]),
         (routed((100, [LIVE], {"Service": "orders@west", "Unknown": "ask there"})), [("unknown", 0, 100)]),
+        (routed((100, [DOWN, DOWN], ALLOWED)), [("failed", 503, 100)]),
+        (routed((100, [DOWN, LIVE], ALLOWED)), [("delivered", 0, 100)]),
+        (routed((100, [DOWN], DENIED)), [("refused", 403, 100)]),
+        (routed((100, [DOWN | {"Answered": 9} | FAILING], ALLOWED)), [("failed", 503, 100)]),
+        (routed((100, [DOWN | {"Answered": 9}], ALLOWED)), [("unknown", 0, 100)]),
+        (routed((100, [LIVE | FAILING, LIVE | {"Rank": "avoided"}], ALLOWED)), [("unknown", 0, 100)]),
+        (routed((100, [LIVE], DENIED | {"Protocol": "tcp"})), [("refused", 0, 100)]),
+        (routed((100, [], ALLOWED | {"Protocol": "tcp"})), [("failed", 0, 100)]),
         ({"Route": None, "Arrivals": {}}, [("failed", 404, 100)]),
         ({"Ingress": {"Trouble": "it answers 404"}, "Arrivals": {}}, [("stopped", 0, 100)]),
         ({"Export": {"Trouble": "not exported"}, "Arrivals": {"orders": ALLOWED}}, [("stopped", 0, 100)]),
@@ -61,6 +71,13 @@ def test_outcomes_and_their_shares(document, expected):
 def test_instances_of_the_failover_count():
     document = routed((100, [], ALLOWED))
     document["Targets"]["v0"]["Instead"] = "spare"
+    document["Targets"]["spare"] = {"Instances": [LIVE]}
+    assert outcomes(document) == [("delivered", 0, 100)]
+
+
+def test_failover_takes_the_requests_of_an_application_that_is_down():
+    document = routed((100, [DOWN], ALLOWED))
+    document["Targets"]["v0"]["Failover"] = ["spare"]
     document["Targets"]["spare"] = {"Instances": [LIVE]}
     assert outcomes(document) == [("delivered", 0, 100)]
 
