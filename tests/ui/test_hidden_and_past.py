@@ -177,7 +177,7 @@ def test_link_to_the_past_tells_the_same_story_after_the_repair(tab, shop, enter
     )
     details.get_by_role("link", name="shipping", exact=True).click()
     expect(stat(tab, "State")).to_have_text("denied")
-    expect(stat(tab, "Healthy instances now")).to_be_visible()
+    expect(stat(tab, "Passing instances now")).to_be_visible()
     expect(tab.locator("#moment")).to_contain_text(re.compile(r"This page shows \d\d:\d\d:\d\d\."))
     assert_accessible(tab)
     tab.get_by_role("button", name=re.compile(r"^intention orders → shipping, as of change \d+")).click()
@@ -195,6 +195,11 @@ def test_link_to_the_past_tells_the_same_story_after_the_repair(tab, shop, enter
 
 def test_chart_of_a_service_takes_its_figures_and_links_along(tab, shop, enter):
     enter("service?name=orders")
+    window = tab.get_by_label("Window")
+    expect(window).to_have_value("30s")
+    with tab.expect_request(re.compile(r"mesh/service/orders\?window=10s")):
+        window.select_option("10s")
+    expect(tab.get_by_text(re.compile(r"^The figures count the calls between \d"))).to_be_visible()
     slider = tab.get_by_role("slider")
     expect(slider).to_be_enabled()
     slider.press("Home")

@@ -10,7 +10,16 @@ from playwright.sync_api import expect
 from bench.chromium import disable_cache, transferred_bytes
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
-from tests.ui.browser import HOSTILE, PHONE, assert_accessible, assert_fits_width, button, submit, visit
+from tests.ui.browser import (
+    HOSTILE,
+    PHONE,
+    assert_accessible,
+    assert_fits_width,
+    button,
+    sign_in,
+    submit,
+    visit,
+)
 from tests.ui.shop import EDGES, start_fault
 
 PAGE_BYTES_MAX = 150_000
@@ -206,6 +215,13 @@ def test_explain_tab_shows_matching_route_and_intention(tab, shop, enter):
     expect(tab.get_by_text("orders refuses it with 403")).to_contain_text("intention web => orders")
     expect(tab.locator(".outcome .badge")).to_have_text(["refused with 403"])
     assert "x-beta" not in tab.url
+    tab.reload()
+    expect(tab.get_by_text("route orders/0 matches")).to_be_visible()
+    with tab.expect_event("load"):
+        button(tab, "Sign out").click()
+    sign_in(tab, shop.token)
+    expect(tab.get_by_text("A link leaves out the request's headers")).to_be_visible()
+    assert "x-beta" not in tab.evaluate("() => JSON.stringify([sessionStorage, localStorage, history.state])")
 
 
 def test_new_token_is_made_once_and_its_secret_is_shown(tab, shop, enter):

@@ -7,6 +7,7 @@ import { byId, h, redraw } from "./lib/dom.js";
 import { messageOf } from "./lib/format.js";
 import { isCallback } from "./lib/oidc.js";
 import { Poll } from "./lib/poll.js";
+import "./lib/private.js"; // drops what an earlier session has left
 import { forgetRights } from "./lib/rights.js";
 import { href, startRouter } from "./lib/router.js";
 import { accountPanel, finishProviderSignIn, hasSession, sessionEnd, signInForm } from "./lib/session.js";

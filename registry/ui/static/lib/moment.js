@@ -4,6 +4,8 @@ import { byId, h, redraw } from "./dom.js";
 import { clock } from "./format.js";
 import { button, notice } from "./widgets.js";
 
+const WINDOWS = ["10s", "30s", "60s", "5m", "15m", "1h"];
+
 /** The query parameters that select the time. Empty values stand for the present and the default window. */
 export function moment() {
   const query = new URLSearchParams(location.search);
@@ -65,6 +67,26 @@ export function showMoment(page) {
     byId("moment"),
     notice(page.showsPast ? "info" : "warn", text, button("Leave the past", leavePast, "link")),
   );
+}
+
+/**
+ * The choice of the window's length.
+ * @param {import("./router.js").Page} page
+ */
+export function windowChoice(page) {
+  const options = [...new Set([...WINDOWS, moment().window])].filter(Boolean);
+  const element = h(
+    "select",
+    { "aria-label": "Window" },
+    options.map((value) => h("option", { value }, value)),
+  );
+  element.onchange = () => {
+    page.remember({ window: element.value });
+    page.refresh();
+  };
+  /** @param {import("./traffic.js").Coverage} coverage */
+  const update = (coverage) => (element.value = moment().window || coverage.Window);
+  return { element, update };
 }
 
 /**

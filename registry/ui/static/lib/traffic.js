@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { bytes, clock, count, millis, percent, rate, withLocalTimes } from "./format.js";
-import { moment, present } from "./moment.js";
+import { moment } from "./moment.js";
 import { link } from "./router.js";
 import { badge, button, notice } from "./widgets.js";
 
@@ -37,7 +37,7 @@ import { badge, button, notice } from "./widgets.js";
 /** @typedef {Figures & Verdict & {Source: string, Destination: string, Rule: Rule | null, Forbidden: number}} Edge */
 /** @typedef {{Origin?: boolean, FailingOperation?: string, FailingSince?: string | null}} Onset */
 /** @typedef {{Node: string, ID: string, State: string}} SickInstance Its checks pass. */
-/** @typedef {{Instances: number, Healthy: number, InstancesHidden: boolean, SickInstances?: SickInstance[]}} Census */
+/** @typedef {{Instances: number, Healthy: number, Passing: number, InstancesHidden: boolean, SickInstances?: SickInstance[]}} Census */
 /** @typedef {Figures & Verdict & Onset & Census & {Name: string}} Service */
 /**
  * @typedef {Record<"Window" | "Since" | "Until", string> & Record<"HistorySince" | "HistoryUntil", string | null> &
@@ -72,20 +72,21 @@ export const rank = (subject) =>
 export const isSick = (subject) => !["ok", "idle", "unknown"].includes(subject.State);
 
 /**
- * How many instances pass their checks and serve their calls.
+ * How many instances pass their checks and serve their calls. An answer on the past knows only today's checks.
  * @param {Census} census
  */
-export function healthyInstances({ Healthy, Instances, InstancesHidden }) {
-  if (!InstancesHidden) return `${Healthy} of ${Instances}`;
+export function healthyInstances({ Healthy, Passing, Instances, InstancesHidden }) {
+  const share = `${moment().at ? Passing : Healthy} of ${Instances}`;
+  if (!InstancesHidden) return share;
   const reason = h(
     "small",
     { class: "remark muted" },
     `${Instances ? "more are hidden: " : ""}needs node:read`,
   );
-  return [Instances ? `${Healthy} of ${Instances}` : "hidden", reason];
+  return [Instances ? share : "hidden", reason];
 }
 
-export const healthyTitle = () => present("Healthy instances");
+export const healthyTitle = () => (moment().at ? "Passing instances now" : "Healthy instances");
 
 /**
  * The share of the calls that failed or were given up.

@@ -3,25 +3,19 @@
 import { h } from "../../lib/dom.js";
 import { clock } from "../../lib/format.js";
 import { historyChart } from "../../lib/history.js";
+import { windowChoice } from "../../lib/moment.js";
 import { button } from "../../lib/widgets.js";
 import { find } from "./picture.js";
 
 /** @import { Page } from "../../lib/router.js" */
 /** @import { Picture } from "./picture.js" */
 
-const WINDOWS = ["10s", "30s", "60s", "5m", "15m", "1h"];
-
 /** @param {Page} page */
 export function timeline(page) {
   const chart = historyChart((at) => change({ at }));
   const span = h("small", { class: "numeric" });
   const live = button("Live", () => change({ at: "" }));
-  const length = h(
-    "select",
-    { "aria-label": "Window" },
-    WINDOWS.map((value) => h("option", { value }, value)),
-  );
-  length.onchange = () => change({ window: length.value });
+  const length = windowChoice(page);
 
   /** @param {Record<string, string>} state */
   function change(state) {
@@ -33,13 +27,13 @@ export function timeline(page) {
   async function update(picture) {
     const part = find(picture, page.param("select"));
     const box = part && ("to" in part ? part.to : part);
-    length.value = page.param("window") || picture.Window;
+    length.update(picture);
     span.textContent = `${clock(picture.Since)} – ${clock(picture.Until)}`;
     live.ariaPressed = String(!page.param("at"));
     const service = box?.Kind === "service" ? box.Name : page.param("focus");
     await chart.update(picture, service, () => page.param("at"));
   }
 
-  const controls = h("div", { class: "controls" }, h("div", { class: "row" }, length, live), span);
+  const controls = h("div", { class: "controls" }, h("div", { class: "row" }, length.element, live), span);
   return { element: h("div", { class: "row timeline" }, chart.element, controls), update };
 }

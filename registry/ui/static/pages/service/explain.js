@@ -3,6 +3,7 @@
 import { get, send } from "../../lib/api.js";
 import { h, redraw } from "../../lib/dom.js";
 import { field, form, lines } from "../../lib/form.js";
+import { keepPrivate, privateValues } from "../../lib/private.js";
 import { badge, card, notice, tags } from "../../lib/widgets.js";
 
 /** @typedef {[text: string, next: any[]]} Step */
@@ -18,10 +19,12 @@ export default async function explain({ page, name, body }) {
   const graph = await get("mesh/graph", { service: name });
   const callers = graph.Edges.filter((edge) => edge.Destination === name).map((edge) => edge.Source);
   const result = h("div", { class: "stack", "aria-live": "polite" });
+  const own = privateValues(page.param("private"));
 
   /** @param {import("../../lib/form.js").Values} values */
   async function submit({ source, method, path, port, headers }) {
-    page.remember({ source, method, port, path: path.split("?")[0] }); // headers and queries may hold secrets
+    const id = headers.trim() || path.includes("?") ? keepPrivate({ path, headers }) : "";
+    page.remember({ source, method, port, path: path.split("?")[0], private: id });
     redraw(result);
     const json = {
       Source: source.trim(),
@@ -52,7 +55,7 @@ export default async function explain({ page, name, body }) {
         required: true,
       }),
       field("Method", "method", { value: page.param("method") || "GET", required: true }),
-      field("Path", "path", { value: page.param("path") || "/", required: true }),
+      field("Path", "path", { value: own?.path ?? (page.param("path") || "/"), required: true }),
       field("Gateway port", "port", {
         api: "Port",
         value: page.param("port"),
@@ -61,12 +64,15 @@ export default async function explain({ page, name, body }) {
       }),
     ),
     field("Headers", "headers", {
+      value: own?.headers,
       rows: 2,
       hint: "One per line, such as Host: shop.example or content-type: application/grpc. The request is not sent.",
     }),
   );
   body.append(card(null, question), result);
-  if (page.param("source")) question.requestSubmit();
+  if (page.param("private") && !own)
+    result.append(notice("warn", "A link leaves out the request's headers and query. Fill them in."));
+  else if (page.param("source")) question.requestSubmit();
 }
 
 /**

@@ -4,7 +4,7 @@ import { get, path, unless } from "../../lib/api.js";
 import { h, redraw, stateful } from "../../lib/dom.js";
 import { historyChart } from "../../lib/history.js";
 import { routeName, serviceDetail } from "../../lib/instances.js";
-import { during } from "../../lib/moment.js";
+import { during, windowChoice } from "../../lib/moment.js";
 import { link } from "../../lib/router.js";
 import { table } from "../../lib/table.js";
 import {
@@ -59,6 +59,9 @@ export default async function overview({ page, name, body, rights }) {
     page.remember({ at });
     page.refresh();
   });
+  const length = windowChoice(page);
+  const span = h("span", { class: "muted" });
+  const period = stateful(h("div", { class: "row" }, length.element, span));
   const jump = h("div");
   const hour = stateful(card(null, chart.element, jump));
   const [service, peer] = name.split("@");
@@ -91,6 +94,8 @@ export default async function overview({ page, name, body, rights }) {
       graph.Live,
       Boolean(own?.InstancesHidden),
     );
+    length.update(graph);
+    redraw(span, `The figures count the calls ${during(graph)}.`);
     redraw(jump, at && link("mesh", { focus: name, select: name }, "Show the mesh at this time"));
     redraw(
       body,
@@ -101,6 +106,7 @@ export default async function overview({ page, name, body, rights }) {
           `${name} is open now: plaintext calls to its port need no identity, and bypass intentions. `,
           "Its MutualTLSMode is permissive.",
         ),
+      period,
       own &&
         stats([["State", stateBadge(own)], [healthyTitle(), healthyInstances(own)], ...figurePairs(own)]),
       own &&
