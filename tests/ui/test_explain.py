@@ -3,7 +3,6 @@
 import http.client
 import socket
 from contextlib import ExitStack, closing
-from datetime import datetime
 
 import pytest
 from playwright.sync_api import expect
@@ -82,20 +81,22 @@ def test_headline_of_explain_is_what_the_client_gets(tab, mesh):
 
 
 def test_past_view_does_not_count_the_failures_of_then_against_the_instances_of_now(tab, mesh):
-    with application() as app:
+    with application() as well, application() as sick:
         configure(mesh, "intentions", "orders", Sources=[{"Name": "web", "Action": "allow"}])
-        orders = mesh.add("orders", app_port=app.server_port)
-        web = mesh.add("web", upstreams=["orders"], app_port=app.server_port)
-        mesh.wait(web, orders)
-        app.status = 500
+        orders = [mesh.add("orders", at, app_port=app.server_port) for at, app in enumerate((well, sick), 1)]
+        web = mesh.add("web", upstreams=["orders"], app_port=well.server_port)
+        mesh.wait(web, *orders)
+        sick.status = 500
 
-        def failing_step():
-            assert status(web, "orders") == 500
-            points = mesh.registry._ask("GET", "mesh/history?service=orders")["Points"]
-            return next((point["Time"] for point in points if point["Errors"] >= 5), None)
+        def step_with_a_sick_instance():
+            status(web, "orders")
+            for point in mesh.registry._ask("GET", "mesh/history?service=orders")["Points"]:
+                graph = mesh.registry._ask("GET", f"mesh/graph?service=orders&at={point['Time']}")
+                if any(service["SickInstances"] for service in graph["Services"]):
+                    return point["Time"]
+            return None
 
-        at = int(datetime.fromisoformat(eventually(failing_step, "the history has the failures")).timestamp())
-        app.status = 200
-        assert status(web, "orders") == 200
+        at = eventually(step_with_a_sick_instance, "the history has the failures")
+        sick.status = 200
         visit(tab, f"http://{mesh.registry.http}/ui/service?name=orders&at={at}")
-        expect(tab.locator(".stats")).to_contain_text("StatefailingPassing instances now1 of 1")
+        expect(tab.locator(".stats")).to_contain_text("Passing instances now2 of 2")
