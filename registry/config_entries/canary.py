@@ -46,7 +46,7 @@ ERROR_PERCENT = 1.0
 """The default error limit of a canary with NoCompare."""
 
 VERSION_KEY = "version"  # in an instance's metadata
-NO_VERSION = "(none)"
+NO_VERSION = "(no version)"
 
 CONDITIONS_MAX = 8
 RUNNING = "running"
@@ -129,9 +129,11 @@ class CanaryStatus:
     )
     losers: tuple[str, ...] = texts(
         "Losers",
-        f"The versions that get calls only if no other can serve. `{NO_VERSION}` stands for no version.",
+        f"The versions that get calls only if no other can serve, which may be `{NO_VERSION}`.",
     )
-    past_losers: tuple[str, ...] = texts("PastLosers", "The losers at the start, which a rollback keeps.")
+    rejected: tuple[str, ...] = texts(
+        "Rejected", "The versions that were rolled back. Of the losers, they come last."
+    )
 
 
 def _is_in_hundredths(value: float) -> bool:
@@ -189,7 +191,8 @@ class ServiceCanary(Entry):
     )
     patience_ms: Annotated[int, NO_PROXY] = duration(
         "Patience",
-        "Time limit for a step to pass. At least 2 intervals; by default 10, and up to 100 if calls are few.",
+        "Time limit for a step to pass. At least 2 intervals; by default 10, and up to 100 if calls are few. "
+        "It also replaces the 15 minutes for which a Version's first instance is awaited.",
         WEEK_MS,
     )
     sticky: Annotated[tuple[HashPolicy, ...], NO_PROXY] = objects(
@@ -269,8 +272,11 @@ def with_initial_status(
     return with_event(replace(canary, status=status), now_ms, "start", "started")
 
 
-def with_losers(canary: ServiceCanary, losers: Iterable[str]) -> ServiceCanary:
-    return replace(canary, status=replace(canary.state, losers=tuple(sorted({*losers}))[:ITEMS_MAX]))
+def with_losers(canary: ServiceCanary, losers: Iterable[str], rejected: Iterable[str]) -> ServiceCanary:
+    def listed(versions: Iterable[str]) -> tuple[str, ...]:
+        return tuple(sorted({*versions}))[:ITEMS_MAX]
+
+    return replace(canary, status=replace(canary.state, losers=listed(losers), rejected=listed(rejected)))
 
 
 def with_event(

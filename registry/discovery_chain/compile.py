@@ -271,7 +271,7 @@ class _Compiler:
         targets = [Target(leg, entry)]
         if canary := self._steering_canary(leg):
             stable, new, lost = divide(canary, leg, entry)
-            targets = [stable, *([new] if canary.is_active else ()), *([lost] if canary.losers else ())]
+            targets = [stable, *([new] if canary.is_active else ()), *lost]
         self._targets.update((target.leg.id, target) for target in targets)
         return [target.leg.id for target in targets]
 

@@ -1,7 +1,7 @@
 """Divides a target's instances by their version, while a canary of a version steers its service.
 
-The *stable* target takes the original's place. The *new* one gets the canary's share, and the *lost* one has
-the versions that an earlier verdict went against.
+The *stable* target takes the original's place. The *new* one gets the canary's share. The *lost* ones have
+the versions that a verdict went against: first the superseded, and then the rejected ones.
 """
 
 import re
@@ -17,7 +17,7 @@ from .chain import Side, Target, TargetRef, Versions
 class VersionTargets(NamedTuple):
     stable: Target
     new: Target
-    lost: Target
+    lost: list[Target]
 
 
 def divide(canary: ServiceCanary, leg: TargetRef, resolver: ServiceResolver | None) -> VersionTargets:
@@ -33,11 +33,16 @@ def divide(canary: ServiceCanary, leg: TargetRef, resolver: ServiceResolver | No
         return _subset_name(f"{leg.subset}-{word}" if leg.subset else word, resolver)
 
     withheld = tuple(sorted((canary.version, *canary.losers))) if canary.is_active else canary.losers
+    rejected = tuple(version for version in canary.losers if version in canary.state.rejected)
+    lost = {
+        "superseded": tuple(version for version in canary.losers if version not in rejected),
+        "rejected": rejected,
+    }
     return VersionTargets(
         # It needs a name, because proxies expect all instances in a target without one.
         target(Side.STABLE, leg.subset or free_name("stable"), withheld, excludes=True),
         target(Side.NEW, free_name(f"canary-{canary.version}"), (canary.version,)),
-        target(Side.LOST, free_name("lost"), canary.losers),
+        [target(Side.LOST, free_name(word), versions) for word, versions in lost.items() if versions],
     )
 
 

@@ -145,7 +145,8 @@ def _parse_sticky(_context: click.Context, option: click.Parameter, value: str |
     "--patience",
     default="",
     metavar="DURATION",
-    help="Roll back if a step does not pass in this time.  [default: 10 intervals; more if calls are few]",
+    help="Roll back if a step does not pass, or no instance of --version comes, in this time.  [default: 10 "
+    "intervals, or more if calls are few; 15m for the instance]",
 )
 @click.option(
     "--sticky",
@@ -491,8 +492,11 @@ def _roll_back(api: ApiClient, form: str, service: str, only: str, body: Mapping
     done = f"Rolled back the canary of {service}"
     if rows and (phase := rows[0].get("Status", {}).get("Phase")) in ("rolled-back", "aborted"):
         done = f"The canary of {service} was already {phase.replace('-', ' ')}"
-    unless = ", unless nothing else can serve" if "Version" in entry else ""
-    show_result(form, entry, f"{done}. It sends no calls to {candidate_of(entry)}{unless}.")
+    effect = f"It sends no calls to {candidate_of(entry)}"
+    if version := entry.get("Version"):
+        is_held = version in entry["Status"].get("Losers", ())
+        effect = f"{effect}, unless nothing else can serve" if is_held else f"It no longer steers {version}"
+    show_result(form, entry, f"{done}. {effect}.")
 
 
 def _add_subcommand(verb: str, done: str, help_text: str) -> None:

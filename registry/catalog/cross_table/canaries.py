@@ -5,7 +5,7 @@ from dataclasses import replace
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ...config_entries.canary import ServiceCanary, with_initial_status
+from ...config_entries.canary import ServiceCanary, with_initial_status, with_losers
 from ...config_entries.canary_splitter import check_start
 from ...config_entries.kinds import decode_entry, encode_entry
 from ...config_entries.routing import ServiceResolver, ServiceSplitter
@@ -40,8 +40,10 @@ def _start_canary(draft: Draft, entry: ServiceCanary, last: ServiceCanary | None
         return with_initial_status(entry, splitter, splitter_index(draft.state, entry), draft.now_ms)
     check_version_start(draft.state, entry, last, resolver)
     started = with_initial_status(entry, None, 0, draft.now_ms)
-    losers = tuple(lost for lost in (last.losers if last else ()) if lost != entry.version)
-    return replace(started, status=replace(started.state, losers=losers, past_losers=losers))
+    if last is None:
+        return started
+    losers = {*last.losers} - {entry.version}
+    return with_losers(started, losers, losers.intersection(last.state.rejected))
 
 
 def splitter_index(state: State, canary: ServiceCanary) -> int:

@@ -170,7 +170,7 @@ def _describe_progress(canary: ServiceCanary, observed: Observation) -> str:
     interval_s = canary.interval_ms / 1000
     if watched_s >= interval_s and observed.step.new.count(FAILED).good >= canary.min_requests:
         return ""
-    return f"{_format_seconds(watched_s)} of {_format_seconds(interval_s)}"
+    return f"{_format_seconds(min(watched_s, interval_s))} of {_format_seconds(interval_s)}"
 
 
 def _describe_successes(canary: ServiceCanary, step: StepStats) -> str:

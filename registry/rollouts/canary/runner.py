@@ -56,6 +56,7 @@ from .trial import Trial
 log = structlog.get_logger(__name__)
 
 POLL_INTERVAL_S = 1.0
+NAMED_MAX = 5  # versions in a reason
 
 
 class Canaries:
@@ -102,11 +103,12 @@ class Canaries:
         for row, canary in all_canaries(state) if self._log.status().is_leader else ():
             if not (canary.losers or known.get(_key(canary))):
                 continue
-            losers = self._losers[_key(canary)] = known.get(_key(canary)) or Losers(now)
+            losers = self._losers[_key(canary)] = known.get(_key(canary)) or _new_losers(canary, now)
             remaining = losers.remaining(canary.losers, versions_in_mesh(state, canary.name), now)
             if remaining != canary.losers:
+                move = Transition(with_losers(canary, remaining, canary.state.rejected))
                 try:
-                    await self._propose(state, row, canary, Transition(with_losers(canary, remaining)))
+                    await self._propose(state, row, canary, move)
                 except WeftError as error:
                     log.warning("failed to update a canary's losers", service=canary.name, error=str(error))
                 else:
@@ -199,9 +201,7 @@ class Canaries:
                 check_start(canary, *splitter_and_resolver(state, canary.name))
             except InvalidEntry as error:
                 return Decision(Action.END, f"the canary failed to start: {error}")
-        is_last_resort = canary.version and not has_instances(state, canary_versions(state, canary)[1])
-        if decision.act is Action.ROLL_BACK and is_last_resort and seen.has_instances:
-            note = "it still gets calls, until another version has a healthy instance"
+        if canary.version and (note := _note_on_versions(state, canary, decision, seen)):
             decision = replace(decision, reason=f"{decision.reason}; {note}")
         if (trial := self.trial(canary)) and (peer_calls := trial.new.peer_calls):
             reason = f"{decision.reason}; judged without {peer_calls} calls from peers"
@@ -306,6 +306,24 @@ def _serves_unchecked(state: State, version: Version, meter: Meter, now_s: float
 
 def _endpoints_of(state: State, version: Version) -> Sequence[Endpoint]:
     return () if version.subset is None else endpoints(state, version.service, version.subset).endpoints
+
+
+def _note_on_versions(state: State, canary: ServiceCanary, decision: Decision, seen: Observation) -> str:
+    if not seen.has_instances:  # the deploy may have spelt the version differently
+        running = sorted({*versions_in_mesh(state, canary.name).values()})
+        return (
+            ""
+            if canary.version in running
+            else f"the instances have {', '.join(running[:NAMED_MAX]) or 'gone'}"
+        )
+    if decision.act is Action.ROLL_BACK and not has_instances(state, canary_versions(state, canary)[1]):
+        return "it still gets calls, until another version has a healthy instance"
+    return ""
+
+
+def _new_losers(canary: ServiceCanary, now_s: float) -> Losers:
+    rejected = canary.version if canary.version in canary.losers else ""
+    return Losers(now_s, rejected, is_awaited=not canary.state.step)
 
 
 def _key(canary: ServiceCanary) -> tuple[str, str, int]:

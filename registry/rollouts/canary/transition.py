@@ -156,8 +156,12 @@ def promote_canary(
     now_ms: int,
     setting: Setting,
 ) -> Transition:
-    """Jumps to the last step's weight without any check. Raises Conflict if the canary has ended."""
+    """Jumps to the last step's weight without any check. Raises Conflict if that cannot be."""
     _check_active(canary)
+    if canary.version and canary.version not in setting.versions:
+        raise Conflict(
+            f"{canary.name!r} has no instance of {canary.version}: deploy one, or abort the canary"
+        )
     last = len(canary.steps)
     move = _advance_to_step(canary, last, "promote", reason, now_ms, setting)
     return replace(move, canary=_as_winner(_with_phase(move.canary, PROMOTED), setting))
@@ -183,13 +187,19 @@ def _at_its_weight(canary: ServiceCanary, setting: Setting) -> Transition:
 
 
 def _as_winner(canary: ServiceCanary, setting: Setting) -> ServiceCanary:
-    return with_losers(canary, setting.versions - {canary.version}) if canary.version else canary
+    if not canary.version:
+        return canary
+    return with_losers(
+        canary, setting.versions - {canary.version}, {*canary.state.rejected} - {canary.version}
+    )
 
 
 def _take_back(canary: ServiceCanary, phase: str, reason: str, now_ms: int) -> Transition:
     ended = _end_canary(canary, phase, reason, now_ms)
     if canary.version:
-        return Transition(with_losers(ended, (canary.version, *canary.state.past_losers)))
+        rejected = (canary.version, *canary.state.rejected)
+        inherited = canary.losers if canary.is_active else ()  # those of its own promotion win again
+        return Transition(with_losers(ended, (*rejected, *inherited), rejected))
     if not canary.state.step:
         return Transition(ended)  # the canary has not changed the splitter yet
     before = canary.state.before

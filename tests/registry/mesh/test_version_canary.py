@@ -115,7 +115,9 @@ def test_next_canary_keeps_calls_from_a_version_that_was_rolled_back(east):
     start(east, "v3")
     add_instance(east.world, "orders", 3, meta={"version": "v3"})
     assert ways(east) == {100: [{ONE}, {THREE}, {TWO}]}
-    act(east, Action.FINISH, Action.ROLL_BACK)
+    act(east, Action.FINISH)
+    assert ways(east) == {100: [{THREE}, {ONE}, {TWO}]}
+    act(east, Action.ROLL_BACK)
     assert ways(east) == {100: [{ONE}, {TWO, THREE}]}
 
 

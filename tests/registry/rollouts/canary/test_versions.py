@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from registry.rollouts.canary.losers import MEMORY_S, Losers
+from registry.rollouts.canary.losers import MEMORY_S, RESTART_S, Losers
 from tests.support.control_plane.canaries import V2, bad, canary, ended, write
 from tests.support.control_plane.registry import running_registry
 from tests.support.waiting import until
@@ -32,7 +32,7 @@ async def first_step(client):
         await deploy(client, number, "1.4")
     await write(client, CANARY)
     await asyncio.sleep(3)
-    assert (await canary(client))["Live"]["Next"] == "1.5 has no healthy instance"
+    assert (await canary(client))["Live"]["Next"] == "1.5 has no healthy instance; the instances have 1.4"
     await deploy(client, 1, "1.5")
     await asyncio.sleep(3)
     assert (await canary(client))["Weight"] == 10
@@ -98,7 +98,7 @@ async def test_promotion_is_not_rolled_back_to_a_version_that_is_gone():
             await client.put("/v1/mesh/canary/rollback/orders")
 
 
-async def test_canary_whose_version_never_comes_ends_and_leaves_nothing():
+async def test_canary_whose_version_comes_too_late_ends_and_still_keeps_calls_from_it():
     async with running_registry() as client:
         await deploy(client, 1, "1.4")
         await write(client, CANARY, Interval="1s")
@@ -106,7 +106,33 @@ async def test_canary_whose_version_never_comes_ends_and_leaves_nothing():
         assert (await status(client))["Phase"] == "running"  # a deploy may take longer than ten intervals
         await write(client, CANARY, Interval="1s", Patience="5s")
         assert "1.5 has no healthy instance" in (await ended(client, "rolled-back"))["History"][-1]["Reason"]
-        await until(lambda: is_plain(client), "the routing is gone")
+        await deploy(client, 2, "1.5")
+        assert (await status(client))["Losers"] == ["1.5"]
+
+
+async def test_version_without_an_instance_cannot_be_promoted_and_loses_before_it_lands():
+    async with running_registry() as client:
+        await deploy(client, 1, "1.4")
+        await write(client, CANARY)
+        with pytest.raises(AssertionError, match="has no instance of"):
+            await client.put("/v1/mesh/canary/promote/orders")
+        await client.put("/v1/mesh/canary/abort/orders")
+        await asyncio.sleep(2 * RESTART_S)
+        assert (await status(client))["Losers"] == ["1.5"]
+
+
+def test_rejected_version_that_had_crashed_loses_when_it_returns():
+    losers = Losers(0, "bad")
+    assert losers.remaining(["bad"], {B: "good"}, 1) == ("bad",)
+    assert losers.remaining(["bad"], {B: "good"}, RESTART_S) == ()
+    assert losers.remaining([], {A: "bad", B: "good"}, 60) == ("bad",)
+
+
+def test_rejected_version_that_never_comes_is_forgotten():
+    losers = Losers(0, "bad", is_awaited=True)
+    assert losers.remaining(["bad"], {B: "good"}, MEMORY_S - 1) == ("bad",)
+    assert losers.remaining(["bad"], {B: "good"}, MEMORY_S + 1) == ()
+    assert not losers
 
 
 def test_loser_that_reboots_loses_again_unless_it_stays_away():
