@@ -15,6 +15,10 @@ from weft.protocol.peers import qualified
 from ..acl.access import Access
 from ..acl.authorizer import Authorizer
 from ..catalog.state import State
+from ..catalog.tables.acl_binding_rules import BINDING_RULES
+from ..catalog.tables.acl_policies import get_policy
+from ..catalog.tables.acl_roles import ROLES, get_role
+from ..catalog.tables.acl_tokens import TOKENS
 from ..catalog.tables.authority import CaSettings, read_authority, rotation_state
 from ..catalog.tables.credentials import CREDENTIALS
 from ..catalog.tables.holders import obtained_by_peer
@@ -22,7 +26,7 @@ from ..catalog.tables.imported_acl import IMPORTED_ACL, TOKEN
 from ..catalog.tables.imported_services import IMPORTED_SERVICES
 from ..catalog.tables.members import MEMBERS
 from ..catalog.tables.peerings import established_peer
-from ..catalog.tables.shared_roles import FORMER_EXPORTS, ROLE_EXPORTS, ROLE_IMPORTS
+from ..catalog.tables.shared_roles import FORMER_EXPORTS, ROLE_EXPORTS, ROLE_IMPORTS, exported_to
 from ..mesh.exports import exported_names
 from .http import can_read
 from .http.errors import BadRequest
@@ -57,6 +61,33 @@ def of_policy_deletion(call: Call, policy_id: str) -> Iterator[str]:
             )
             yield from _of_refusing_tokens(call, consent.peer)
             yield from surviving_credentials(call, consent.peer)
+
+
+def of_grant_deletion(call: Call, kind: str, row_id: str) -> list[str]:
+    """Names who uses a policy or a role. The caller may read ACLs."""
+    state = call.parts.log.view()
+    roles = [role for role in state[ROLES].values() if row_id in role.grants.policies]
+    links = {row_id, *(role.id for role in roles)}
+    tokens = (
+        row
+        for row in state[TOKENS].values()
+        if not links.isdisjoint((*row.grants.policies, *row.grants.roles))
+    )
+    deleted = get_role(state, row_id) if kind == "role" else get_policy(state, row_id)
+    bound = {("role", role.name) for role in roles} | {(kind, deleted.name if deleted else "")}
+    rules = (rule for rule in state[BINDING_RULES].values() if (rule.bind_type, rule.bind_name) in bound)
+    users = {
+        "these roles": [role.name for role in roles],
+        "these tokens": [token.display_name or token.accessor_id for token in tokens],
+        "the logins of these auth methods": sorted({rule.auth_method for rule in rules}),
+        "these peers": sorted(set(exported_to(state, tuple(links)))),
+    }
+    lines = [
+        f"{who} lose the {kind}: {_format_names(names, call.caller.may, lambda *_: True)}"
+        for who, names in users.items()
+        if names
+    ]
+    return [*lines, *of_policy_deletion(call, row_id)]
 
 
 def _of_refusing_tokens(call: Call, peer: str) -> Iterator[str]:

@@ -12,6 +12,7 @@ import orjson
 from msgspec.structs import replace
 
 from weft.answers import config as answers
+from weft.answers.intentions import Preview
 from weft.pb.catalog.v1.loss_pb2 import Receipt
 from weft.protocol.overrides import override_id
 
@@ -46,6 +47,11 @@ EFFECT = parameters.flag(
 )
 NOT_ACCEPTED = Status(409, Annotated[Text, "With `effect`: the write would do more than it names."])
 ACCEPT = parameters.texts("accept", "The id that a refusal has given. It accepts what that has listed.")
+SHOWN = parameters.text(
+    "shown",
+    "The `ID` of the `Preview` that the user has read, or `none`. A write that has other findings is refused "
+    "with 409, unless `accept` fits.",
+)
 
 
 class Review:
@@ -55,7 +61,9 @@ class Review:
         self.is_asked = is_asked
         self.effect = Effect()
         self.repeated: Sequence[Loss] = ()
+        self.remains: list[str] = []
         self.has_changed = False
+        self.is_accepted = False
         self.compared: tuple[States, list[Finding]] | None = None
 
 
@@ -75,6 +83,8 @@ def reviewed(route: Route) -> Route:
         if has_lost_own_rights and not (await find_unconfirmed(call, losses[0])).unconfirmed:
             del losses[0]
         effect = render_effect(call, review.effect, losses)
+        if review.remains:
+            effect["Remains"] = review.remains
         result = orjson.loads(reply.body or b"null")
         return call.json(
             answers.Reviewed(Result=result, Changed=review.has_changed, Effect=effect), reply.headers
@@ -102,8 +112,30 @@ def require_accepted(
     call: Call, findings: Sequence[str], facts: Iterable[object], other_way: str = ""
 ) -> None:
     """Raises NotAccepted if there are findings, and the request lacks the id of `facts`."""
+    if review_of(call).is_accepted:
+        return
     if findings and (needed := override_id(facts)) not in ACCEPT.of(call.query):
         raise NotAccepted(findings, needed, other_way)
+
+
+def render_preview(findings: list[str]) -> Preview:
+    return {"Findings": findings, "ID": override_id(findings)}
+
+
+def require_shown(call: Call, findings: Sequence[str]) -> None:
+    """With `?shown=`, raises NotAccepted unless the user has read these findings.
+
+    They must include all for which the write could be refused, because no later check asks again.
+    """
+    if SHOWN.is_in(call.query):
+        if SHOWN.of(call.query) != override_id(findings):
+            require_accepted(call, findings, findings)
+        review_of(call).is_accepted = True
+
+
+def describe_effect(call: Call, effect: Effect) -> list[str]:
+    shown = render_effect(call, effect)
+    return [*shown["Weakens"], *shown["Grants"], *shown["Takes"], *shown["Ends"]]
 
 
 def render_effect(call: Call, effect: Effect, losses: Iterable[Loss] = ()) -> answers.WriteEffect:
@@ -217,6 +249,8 @@ async def propose(
     before = call.parts.log.view()
     states = States(before, dry_run(before, command))
     effect = await compute_in_slices(find_effect(states, defaults_of(call)))
+    if SHOWN.is_in(call.query):
+        require_shown(call, describe_effect(call, effect))
     is_repeat = not (review.has_changed or has_changed_rows(states))
     if not is_repeat and is_upgraded(before):  # 0.6.0 lacks the field
         command.receipt.CopyFrom(receipt)

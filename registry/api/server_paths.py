@@ -141,6 +141,7 @@ OTHERS = (
     "/v1/internal/ui/acl-deletion",
     "/v1/internal/ui/config-text/:kind",
     "/v1/internal/ui/config-validate",
+    "/v1/internal/ui/deletion",
     "/v1/internal/ui/metrics-proxy/:path",
     "/v1/internal/ui/oidc-auth-methods",
     "/v1/join",

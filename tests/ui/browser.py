@@ -67,3 +67,9 @@ def button(scope, name):
 def submit(tab, name):
     button(tab.get_by_role("dialog"), name).click()
     expect(tab.get_by_role("dialog")).to_have_count(0)
+
+
+def save_after_preview(tab):
+    """Saves an intention, and so accepts what its preview shows."""
+    expect(tab.get_by_role("dialog")).to_contain_text("Based on the calls since")
+    submit(tab, "Save")

@@ -1,13 +1,15 @@
 """Headlines, dialogs and refusals in Chromium, each compared with what a client of the mesh gets."""
 
+import json
 import re
 
 import pytest
 from playwright.sync_api import expect
 
+from tests.support.processes import free_port
 from tests.support.waiting import eventually
-from tests.ui.browser import assert_accessible, button, submit, visit
-from tests.ui.shop import CANARY, ENTRIES, start_fault
+from tests.ui.browser import assert_accessible, button, checked_tab, sign_in, submit, visit
+from tests.ui.shop import CALLS, CANARY, ENTRIES, start_fault
 
 pytestmark = pytest.mark.long
 
@@ -157,7 +159,9 @@ def test_deleted_entry_keeps_its_history_and_only_a_possible_undo_is_offered(tab
     shop.intend("orders", "payments", Action="allow", Description="last")
     enter("config?kind=service-intentions&name=payments")
     button(tab, "Delete").click()
-    expect(tab.get_by_role("dialog", name="Delete service-intentions payments")).to_be_visible()
+    plan = tab.get_by_role("dialog", name="Delete service-intentions payments")
+    expect(plan).to_contain_text(re.compile(r"orders → payments: [\d,]+ calls?.* would be denied"))
+    assert_accessible(tab)
     submit(tab, "Delete")
     all_get(shop, "orders", "payments", 403)
     visit(tab, shop.ui + "config")
@@ -172,6 +176,56 @@ def test_deleted_entry_keeps_its_history_and_only_a_possible_undo_is_offered(tab
     submit(tab, "Undo")
     expect(tab.get_by_label("Entry as HCL or JSON")).to_have_value(re.compile("last"))
     all_get(shop, "orders", "payments", 200)
+
+
+def test_a_deny_that_blocks_nothing_is_no_success(tab, shop, enter):
+    enter("config?kind=service-intentions&name=payments")
+    sources = [
+        {"Name": "orders", "Action": "allow"},
+        *({"Name": it, "Action": "deny"} for it in ("*", "ordres")),
+    ]
+    entry = {"Kind": "service-intentions", "Name": "payments", "Sources": sources}
+    tab.get_by_label("Entry as HCL or JSON").fill(json.dumps(entry))
+    button(tab, "Show plan").click()
+    doubts = re.compile(
+        r"no service ordres is registered \(did you mean orders.*orders may still call payments"
+    )
+    expect(tab.get_by_role("dialog")).to_contain_text(doubts)
+    submit(tab, "Save")
+    expect(tab.locator("#toasts .warn").last).to_contain_text(doubts)
+    expect(tab.locator("#toasts .good")).to_have_count(0)
+    all_get(shop, "orders", "payments", 200)
+
+
+def test_an_unconfirmed_deny_shows_to_colleagues_but_not_after_the_sign_out(
+    browser, tab, shop, enter, monkeypatch
+):
+    monkeypatch.setitem(CALLS, "archive", {})
+    shop.intend("web", "archive", Action="allow")
+    shop.add("archive", 1, free_port())
+    archive = shop.members.pop("archive-1")
+    eventually(archive.is_ready, "the sidecar is ready", child=archive.sidecar)
+    shop.mesh.kill(archive.sidecar)
+    enter("intentions?source=web&destination=archive")
+    tab.get_by_label("Action").select_option("deny")
+    submit(tab, "Save")
+    expect(tab.locator("#unconfirmed .notice")).to_have_text(
+        [re.compile("Saved web → archive, but .*archive-1")]
+    )
+    with tab.expect_event("load"):
+        button(tab, "Sign out").click()
+    expect(button(tab.locator("#account"), "Sign in")).to_be_visible()
+    assert tab.evaluate("() => JSON.stringify(localStorage)") == "{}"
+    expect(tab.locator("#unconfirmed")).to_be_empty()
+    with checked_tab(browser) as other:
+        visit(other, shop.ui + "keys")
+        sign_in(
+            other, shop.token_with('service "archive" { policy = "read" } node_prefix "" { policy = "read" }')
+        )
+        expect(other.locator("#unconfirmed")).to_contain_text(re.compile("not confirmed.*archive-1"))
+        shop.api("PUT", "agent/service/deregister/archive-1")
+        expect(other.locator("#unconfirmed")).to_be_empty()
+    shop.api("DELETE", "config/service-intentions/archive")
 
 
 def test_deletion_that_must_fail_is_not_offered(tab, shop, enter):
@@ -231,6 +285,7 @@ def test_bad_time_leads_back_to_the_live_view(tab, enter, query):
     ("page", "opener", "action", "label", "text"),
     [
         ("access", "New token", "Create", "Lifetime", "soon"),
+        ("access", "New token", "Create", "Lifetime", "100h"),
         ("access", "New token", "Create", "Service identities", "a/b"),
         ("ca", "Edit settings", "Save", "Leaf lifetime", "1s"),
         ("ca", "Edit settings", "Save", "Root lifetime", "soon"),

@@ -14,7 +14,7 @@ from examples.demo.registry import Registry
 from tests.support.manual.demo import DEADLINE_S, Demo, demo
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
-from tests.ui.browser import assert_accessible, visit
+from tests.ui.browser import assert_accessible, save_after_preview, visit
 
 pytestmark = pytest.mark.long
 
@@ -153,6 +153,6 @@ def test_both_remedies_that_the_demo_names_work(tab, shop):
     in_graph(tab, "front → search: denied").locator(".label").click()
     tab.get_by_role("button", name="Edit intention").click()
     tab.get_by_label("Action").select_option("allow")
-    tab.get_by_role("dialog").get_by_role("button", name="Save").click()
+    save_after_preview(tab)
     for edge in "front → search", "front → web":
         expect(in_graph(tab, f"{edge}: ok")).to_be_visible()

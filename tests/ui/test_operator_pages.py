@@ -130,7 +130,11 @@ def test_a_key_is_created_and_deleted(server, tab):
     submit(tab, "Cancel")
     server.ok("PUT", "/v1/kv/apple", b"")
     click(tab, "Delete folder")
+    shows(tab, "this deletes 1 key")
+    server.ok("PUT", "/v1/kv/app/late", b"")
     submit(tab, "Delete")
+    shows(tab, "Nothing was done: this deletes 2 keys")
+    submit(tab, "Delete anyway")
     click(tab, "apple", "link")
     click(tab, "Delete")
     submit(tab, "Delete")
@@ -182,6 +186,16 @@ def test_policy_role_and_token_created_in_ui_grant_access(server, tab):
     click(tab, "All tokens", "link")
     inspect(tab, "role team", HOSTILE)
     assert secret not in tab.content()
+    for section, name, user in (
+        ("Policies", "writer", "roles lose the policy: team"),
+        ("Roles", "team", HOSTILE),
+    ):
+        click(tab, section, "link")
+        click(tab, name, "link")
+        click(tab, "Delete")
+        expect(tab.get_by_role("dialog")).to_contain_text(user)
+        submit(tab, "Cancel")
+        visit(tab, "access")
     click(tab, HOSTILE, "link")
     click(tab, "Delete")
     submit(tab, "Delete")
@@ -190,7 +204,7 @@ def test_policy_role_and_token_created_in_ui_grant_access(server, tab):
 
 
 def test_deleting_a_token_first_names_the_instances_that_it_revokes(server, tab):
-    identities = [{"ServiceName": name} for name in ("leaked", "listed")]
+    identities = [{"ServiceName": name} for name in ("leaked", "late", "listed")]
     made = server.ok("PUT", "/v1/acl/token", {"ServiceIdentities": identities})
     for name in "leaked", "listed":
         path = "/v1/agent/service/register?credential"
@@ -198,13 +212,16 @@ def test_deleting_a_token_first_names_the_instances_that_it_revokes(server, tab)
     server.ok("PUT", f"/v1/operator/machine/{server.name}", {"Add": ["listed"]})
     visit(tab, f"access?id={made['AccessorID']}")
     click(tab, "Delete")
-    expect(tab.locator("dialog .notice")).to_have_text(
-        [re.compile("are revoked.*/leaked$"), re.compile("go on.*/listed$")]
-    )
+    expect(tab.locator("dialog li")).to_have_text([re.compile("this ends .*/leaked$")])
+    expect(tab.locator("dialog small")).to_have_text(re.compile("go on: .*/listed"))
+    assert server.call("PUT", path, {"Name": "late"}, token=made["SecretID"])[0] == 200
+    submit(tab, "Delete")
+    expect(tab.locator("dialog [role=alert]")).to_contain_text("/late")
+    assert "late" in server.ok("GET", "/v1/catalog/services")
     inspect(tab)
-    submit(tab, "Delete and revoke")
+    submit(tab, "Delete anyway")
     shows(tab, "New token")
-    assert {"leaked", "listed"} & {*server.ok("GET", "/v1/catalog/services")} == {"listed"}
+    assert {"leaked", "late", "listed"} & {*server.ok("GET", "/v1/catalog/services")} == {"listed"}
     server.ok("PUT", "/v1/agent/service/deregister/listed")
 
 
@@ -248,13 +265,60 @@ def test_a_config_entry_is_planned_saved_and_deleted(server, tab):
     shows(tab, "The entry has changed since you began to edit")
     click(tab, "Show plan")
     shows(tab, "Someone changed this entry")
+    click(tab, "Keys", "link")
+    submit(tab, "Cancel")
+    expect(editor).to_have_value(re.compile(r"\n\n$"))
     tab.locator("main").get_by_role("link").click()
+    submit(tab, "Discard it")
     inspect(tab, "New entry")
     click(tab, "orders", "link")
     click(tab, "Delete")
     submit(tab, "Delete")
     shows(tab, "This entry is deleted")
     assert server.call("GET", path)[0] == 404
+    for number in range(11):
+        server.ok("PUT", "/v1/config", entry | {"Name": f"later-{number}"})
+    visit(tab, "config")
+    tab.get_by_role("row", name="deleted").get_by_role("link", name="orders", exact=True).click()
+    shows(tab, "This entry is deleted")
+
+
+def test_a_key_with_two_slashes_never_opens_its_namesake(server, tab):
+    server.ok("PUT", "/v1/kv/twin/b", b"one slash")
+    visit(tab, "keys?key=twin//b")
+    shows(tab, "does not exist")
+    visit(tab, "keys?prefix=twin//")
+    shows(tab, "This folder has no key")
+    click(tab, "New key")
+    submit(tab, "Create", {"Key": "twin//b", "Value": "two slashes"})
+    expect(tab.get_by_label("Value")).to_have_value("two slashes")
+    click(tab, "/", "link")
+    click(tab, "b", "link")
+    click(tab, "Delete")
+    submit(tab, "Delete")
+    shows(tab, "This folder has no key")
+    assert server.call("GET", "/v1/kv/twin/b?raw")[2] == b"one slash"
+
+
+def test_a_manager_changes_which_services_a_machine_may_run(server, tab):
+    def listed():
+        return server.ok("GET", "/v1/operator/machines")[0]["Services"]
+
+    visit(tab, f"node?name={server.name}")
+    click(tab, "Change the list")
+    submit(tab, "Save", {"Services": "a b"})
+    expect(tab.locator("dialog [role=alert]")).to_contain_text("Services")
+    submit(tab, "Save", {"Services": "\n".join([*listed(), "cart", "mail"])})
+    inspect(tab, "Services that it may run", "cart")
+    path = "/v1/agent/service/register?credential"
+    assert server.call("PUT", path, {"Name": "cart"})[0] == 200
+    click(tab, "Change the list")
+    submit(tab, "Save", {"Services": "mail"})
+    expect(tab.locator("dialog [role=alert]")).to_contain_text(re.compile("ends the instance .*/cart"))
+    assert "cart" in listed()
+    submit(tab, "Save anyway")
+    expect(tab.locator("#page")).not_to_contain_text("cart")
+    assert listed() == ["mail"]
 
 
 def test_ca_root_can_be_rotated_from_ui(server, tab):

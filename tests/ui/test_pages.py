@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.support.real_processes.dev import running_dev
-from tests.ui.browser import HOSTILE, visit
+from tests.ui.browser import HOSTILE, save_after_preview, visit
 
 SET_HIDDEN = """(value) => {
   Object.defineProperty(document, "hidden", { value, configurable: true });
@@ -76,8 +76,17 @@ def test_intention_matrix_shows_sameness_group_intention_for_each_member(tab, de
         expect(tab.get_by_role("button", name=label)).to_be_visible()
     tab.get_by_role("button", name="g@group:shops → h: allow").click()
     tab.get_by_label("Action").select_option("delete")
-    tab.get_by_role("button", name="Save").click()
+    save_after_preview(tab)
     expect(tab.get_by_role("button", name="g@west → h")).to_have_count(0)
+
+
+def test_intention_matrix_keeps_its_headers_in_view(tab, dev, ui):
+    dev.intention("z", "a", "allow")
+    tab.set_viewport_size({"width": 400, "height": 260})
+    visit(tab, ui + "intentions")
+    tab.get_by_role("grid").get_by_role("button").last.focus()
+    expect(tab.get_by_role("columnheader").last).to_be_in_viewport()
+    expect(tab.get_by_role("rowheader").last).to_be_in_viewport()
 
 
 def test_intention_is_created_and_deleted_and_stale_edit_is_rejected(tab, dev, ui):
@@ -97,7 +106,7 @@ def test_intention_is_created_and_deleted_and_stale_edit_is_rejected(tab, dev, u
     assert dev.ok("GET", exact)["Action"] == "deny"
     visit(tab, tab.url)
     tab.get_by_label("Action").select_option("delete")
-    save.click()
+    save_after_preview(tab)
     expect(tab.get_by_text("Deleted x → y.")).to_be_visible()
     assert dev.call("GET", exact)[0] == 404
 
@@ -221,6 +230,8 @@ def test_deleting_the_folder_slash_keeps_the_other_keys(tab, dev, ui):
     visit(tab, ui + "keys?prefix=/")
     expect(tab.get_by_role("link", name="odd/", exact=True)).to_be_visible()
     tab.get_by_role("button", name="Delete folder").click()
+    expect(tab.get_by_role("dialog")).to_contain_text("this deletes 1 key")
+    expect(tab.get_by_role("button", name="Cancel")).to_be_focused()  # so a second Enter deletes nothing
     tab.locator("dialog[open]").get_by_role("button", name="Delete", exact=True).click()
     expect(tab.get_by_role("link", name="stays")).to_be_visible()
     assert dev.ok("GET", "/v1/kv/?keys") == ["stays"]

@@ -121,6 +121,7 @@ def test_keyboard_user_can_find_failing_graph_edge_and_edit_its_intention(tab, s
     tab.keyboard.press("Enter")
     expect(tab.get_by_label("Action")).to_be_focused()
     tab.keyboard.press("ArrowUp")
+    expect(tab.get_by_role("dialog")).to_contain_text("this removes the deny")
     tab_to(button(tab, "Save"))
     tab.keyboard.press("Enter")
     expect(edge(tab, "orders", "shipping", "ok")).to_be_attached()

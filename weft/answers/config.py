@@ -3,7 +3,7 @@
 from typing import Annotated, Any, Literal, NotRequired, TypedDict, final
 
 from . import CLI_ONLY, Duration, Json, Schema, Time
-from .intentions import Effect
+from .intentions import Effect, Preview
 
 
 class AcmeStatus(TypedDict):
@@ -210,6 +210,9 @@ class WriteEffect(TypedDict):
     Grants: Annotated[list[str], "Who gains access otherwise."]
     Takes: Annotated[list[str], "Who loses access."]
     Ends: Annotated[list[str], "The instances and agents that it ends."]
+    Remains: NotRequired[
+        Annotated[list[str], "Why a new deny, or the deletion of an allow, blocks less than it seems to."]
+    ]
     Confirm: Annotated[
         list[str],
         "Queries for `/v1/mesh/enforcement`. The loss is in force once none of them names a place. A repeat "
@@ -226,6 +229,7 @@ class Reviewed(TypedDict):
 
 
 class Forecast(TypedDict):
+    Preview: NotRequired[Preview]
     Effect: NotRequired[WriteEffect]
     Warnings: NotRequired[list[Finding]]
     Traffic: NotRequired[Annotated[list[Effect], "The calls that the change touches."]]

@@ -69,7 +69,15 @@ class Coverage(TypedDict):
     Notes: Annotated[list[str], "What else the figures lack."]
 
 
+class Preview(TypedDict):
+    """What to show before a write."""
+
+    Findings: list[str]
+    ID: Annotated[str, "Give it to the write as `shown`."]
+
+
 class IntentionPreview(Coverage):
+    Preview: NotRequired[Preview]
     Summary: str
     Warnings: Annotated[list[str], "The denies and guards that the change would remove."]
     WouldDeny: Annotated[int, "Calls."]

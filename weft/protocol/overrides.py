@@ -8,7 +8,7 @@ from ..kernel.escape import printable
 
 ID = re.compile(r"[0-9a-f]{10}")
 LISTED_CHARS_MAX = 3000
-PROBLEM_CHARS_MAX = 400  # in a header
+PROBLEM_CHARS_MAX = 1500  # in a header
 
 
 def override_id(facts: Iterable[object]) -> str:

@@ -40,7 +40,9 @@ def write(
             if text not in api.warnings:
                 say(f"warning: {text}", err=True)
         if click.get_current_context().params.get("form") != "json":
-            for text in (*effect["Grants"], *effect["Takes"], *effect["Ends"]):
+            # The commands of intentions judge what remains on their own, for their exit code.
+            remains = () if path.startswith("/v1/connect/") else effect.get("Remains", ())
+            for text in (*effect["Grants"], *effect["Takes"], *effect["Ends"], *remains):
                 say(f"note: {text}", err=True)
     expect(api, *effect["Confirm"])
     return reviewed

@@ -3,7 +3,7 @@
 from ..http import parameters
 from ..http.cas import CAS
 from ..http.operation import CONFLICT, NOT_FOUND
-from ..review import reviewed
+from ..review import ACCEPT, SHOWN, reviewed
 
 ID = parameters.text("id", "The object's `ID`.")
 NAME = parameters.text("name", "The object's `Name`.")
@@ -22,5 +22,5 @@ CREDENTIALS = parameters.choice(
     "revoke",
     "keep",
 )
-EDITS = (CAS, NOT_FOUND, CONFLICT, reviewed)
+EDITS = (CAS, NOT_FOUND, CONFLICT, ACCEPT, SHOWN, reviewed)
 """What each update and deletion takes and answers."""

@@ -24,7 +24,7 @@ async def end_sharing(call: Call, peer: str, build: Builder, receipt: Receipt) -
     """
     ending = CREDENTIALS.of(call.query)
     if review.review_of(call).is_asked and ending == "held":
-        _refuse_unnamed_ends(call, peer)
+        review.require_accepted(call, *_ends(call, peer), _OTHER_WAY)
         ending = "revoke"
     await review.propose(call, build, receipt)
     state = latest_state(call)  # with what they have obtained meanwhile
@@ -36,9 +36,14 @@ async def end_sharing(call: Call, peer: str, build: Builder, receipt: Receipt) -
     return list(impact.surviving_credentials(call, peer))
 
 
-def _refuse_unnamed_ends(call: Call, peer: str) -> None:
+def describe_deletion(call: Call, peer: str) -> list[str]:
+    return [*impact.of_peering_deletion(call, peer), *_ends(call, peer)[0]]
+
+
+def _ends(call: Call, peer: str) -> tuple[list[str], list[str]]:
+    """Returns the findings, and the facts of their id."""
     names = sorted({name for names in obtained_by_peer(latest_state(call), peer).values() for name in names})
     findings = [f"this ends {name}" for name in names]
     if names and not call.caller.may.allows("acl", "", Access.WRITE):
         findings = [f"this ends instances or certificates that the tokens of {peer} have obtained"]
-    review.require_accepted(call, findings, [peer, *names], _OTHER_WAY)
+    return findings, [peer, *names]

@@ -8,7 +8,7 @@ from weft.protocol.warning_header import warning_header
 
 from ...catalog.acl_rules import Mode
 from ...catalog.tables.acl_policies import Policy, all_policies, get_policy, policy_by_name
-from .. import impact
+from .. import impact, review
 from ..http.declare import Routes
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
@@ -82,6 +82,7 @@ async def delete(call: Call) -> Reply:
     policy_id = call.require_name("Missing policy ID")
     if get_policy(latest_state(call), policy_id) is None:
         raise NotFound("Cannot find policy to delete")
+    review.require_shown(call, impact.of_grant_deletion(call, "policy", policy_id))
     texts = list(impact.of_policy_deletion(call, policy_id))
     await remove(call, policy=policy_id)
     return call.json(True, warning_header(texts, "see weft doctor"))

@@ -8,6 +8,7 @@ from weft.protocol.peers import qualified
 from ...catalog.acl_rules import Mode
 from ...catalog.tables.acl_roles import ROLES, Role, get_role, role_by_name
 from ...catalog.tables.imported_acl import ROLE, get_imported
+from .. import impact, review
 from ..http.declare import Routes
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
@@ -85,6 +86,7 @@ async def delete(call: Call) -> Reply:
     imported.reject_if_imported(latest_state(call), role_id)
     if get_role(latest_state(call), role_id) is None:
         raise NotFound("Cannot find role to delete")
+    review.require_shown(call, impact.of_grant_deletion(call, "role", role_id))
     await remove(call, role=role_id)
     return call.json(True)
 

@@ -313,7 +313,6 @@ async def clone(call: Call, body: Annotated[CloneRequest, MAY_BE_EMPTY]) -> Repl
     ACCESSOR,
     *EDITS,
     CREDENTIALS,
-    review.ACCEPT,
     *_OBTAINED,
     warns_of(token_peers),
 )
@@ -328,10 +327,12 @@ async def delete(call: Call) -> Reply:
         raise BadRequest("Delete operation not permitted on the anonymous token")
     reject_if_configured(call, accessor)
     state = latest_state(call)
+    review.require_shown(call, describe_deletion(call, accessor))
     ending = CREDENTIALS.of(call.query)
     if review.review_of(call).is_asked and not (CREDENTIALS.is_in(call.query) and ending == "revoke"):
         ending = "keep" if ending == "keep" else "revoke"
-        _refuse_unnamed_ends(call, accessor, [] if ending == "keep" else obtained_by_token(state, accessor))
+        obtained = [] if ending == "keep" else obtained_by_token(state, accessor)
+        review.require_accepted(call, *_refusal_of_deletion(call, accessor, obtained))
     revokes = ending != "keep"
     only_holders = ending == "held" and is_upgraded(state)  # 0.6.0 lacks the field
     shared = get_imported(state, TOKEN, accessor)
@@ -357,9 +358,13 @@ async def delete(call: Call) -> Reply:
     return call.json(True, {**headers, **warning_header([lost] if lost else [])})
 
 
-def _refuse_unnamed_ends(call: Call, accessor: str, obtained: list[str]) -> None:
+def describe_deletion(call: Call, accessor: str) -> list[str]:
+    return _refusal_of_deletion(call, accessor, obtained_by_token(latest_state(call), accessor))[0]
+
+
+def _refusal_of_deletion(call: Call, accessor: str, obtained: list[str]) -> tuple[list[str], list[str], str]:
     agent = next((member.node for member in latest_state(call)[MEMBERS_BY_ACCESSOR].prefix((accessor,))), "")
-    review.require_accepted(call, *holders.refusal_of_deletion(accessor, obtained, agent))
+    return holders.refusal_of_deletion(accessor, obtained, agent)
 
 
 def reject_if_configured(call: Call, accessor: str) -> None:

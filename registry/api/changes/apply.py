@@ -19,6 +19,7 @@ from weft.protocol.warning_header import warning_header
 from ...acl.access import Access
 from ...catalog.cross_table.entry_sets import apply_entries, refuse_if_changed
 from ...catalog.tables.change_watches import CHANGE_WATCHES, ChangeWatch, Outcome, watch_to_pb
+from ...changes.access.finding import States
 from ...changes.drift import adopts_entries, last_change
 from ...changes.plan import Plan, Problem
 from ...errors import Conflict
@@ -26,7 +27,7 @@ from ...measurements.preview import Effect
 from ...observe.traffic import compute_in_slices
 from ...rollouts.watch.baseline import EDGES_MAX, baseline_wait_s, build_watch
 from .. import review
-from ..connect import warnings
+from ..connect import previews, warnings
 from ..connect.config import WRITES
 from ..connect.config_permission import MAY_WRITE
 from ..http.declare import Routes
@@ -93,6 +94,8 @@ async def plan(call: Call, body: _ProposalBody) -> Reply:
     MAY_WRITE,
     *WRITES,
     UNMATCHED,
+    review.ACCEPT,
+    review.SHOWN,
     Status(409, _ApplyConflict),
     at_leader,
 )
@@ -107,6 +110,9 @@ async def apply(call: Call, body: _ProposalBody) -> Reply:
     if not isinstance(result, Plan):
         at, _, text = result[0]
         raise BadRequest(text if at is None else f"Entries[{at}]: {text}")
+    await previews.require_shown(
+        call, States(result.before, result.after), [edit.key for edit in result.edits]
+    )
     watch = await _build_watch(call, result, watch_s, proposal) if watch_s and result.revisions else None
     if proposal.is_folder:
         await _reject_unaccepted_risks(call, result, proposal, list(watch.blind) if watch else [])

@@ -26,6 +26,7 @@ from ...measurements.window import SPAN_S
 from ...observe.traffic import compute_in_slices
 from ...rollouts.watch.baseline import RecentTraffic, baseline_wait_s
 from .. import review
+from ..connect import previews
 from ..connect.warnings import PROXIES_MAX, visible_findings, xds_gap_warnings, xds_proxies
 from ..http import can_read
 from ..http.handling import Call
@@ -120,6 +121,7 @@ async def forecast(call: Call, plan: Plan, proposal: Proposal | None) -> config.
     uncut = {service for service, _ in others}
     traffic = [_describe_effect(effect, cuts=effect.destination not in uncut) for effect in effects]
     shown: config.Forecast = {
+        "Preview": review.render_preview(await previews.of_entries(call, states, keys)),
         "Effect": on_access,
         "Warnings": warnings[:PROBLEMS_MAX],
         "Traffic": traffic,

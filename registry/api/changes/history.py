@@ -18,6 +18,7 @@ from ...catalog.cross_table.entry_sets import apply_entries
 from ...catalog.state import State
 from ...catalog.tables.change_watches import CHANGE_WATCHES, Outcome
 from ...catalog.tables.changes import CHANGES, REVISIONS, Change, Revision
+from ...changes.access.finding import States
 from ...changes.plan import Plan
 from ...errors import CommandRefused, Conflict
 from ...measurements.flows import Steps
@@ -25,7 +26,7 @@ from ...observe.traffic import compute_in_slices
 from ...rollouts.judge.sentences import NO_DESTINATION
 from ...rollouts.watch.undo import is_irreversible, undo_plan
 from .. import review
-from ..connect import warnings
+from ..connect import previews, warnings
 from ..connect.config import KIND, NAME, WRITES, parse_kind_name
 from ..connect.config_permission import SEES_READABLE, may_access, require_access, require_write
 from ..http import parameters
@@ -171,6 +172,8 @@ class UndoOptions(TypedDict):
     Rights("the rights to write all its entries, such as `service:write`"),
     _NUMBER,
     *WRITES,
+    review.ACCEPT,
+    review.SHOWN,
     NOT_FOUND,
     Status(409, _UndoConflict),
 )
@@ -188,6 +191,7 @@ async def undo(call: Call, body: Annotated[UndoOptions, MAY_BE_EMPTY]) -> Reply:
     plan = await _plan_undo(call, state, change)
     number = 0
     if plan.revisions:
+        await previews.require_shown(call, States(plan.before, plan.after), [edit.key for edit in plan.edits])
         if not body["Force"]:
             await require_destination(
                 call, plan, NO_DESTINATION, "use --force", _leaders_findings(state, change)

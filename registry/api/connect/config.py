@@ -14,6 +14,7 @@ from ...catalog.cross_table.entries import delete_config_entry, set_config_entry
 from ...catalog.cross_table.entry_rules import modify_index
 from ...catalog.cross_table.entry_versions import encode_version
 from ...catalog.rows import Indexes
+from ...catalog.tables.changes import REVISIONS, WATCH_CHANGES
 from ...catalog.tables.config_entries import (
     CONFIG_ENTRIES,
     ConfigEntry,
@@ -49,7 +50,7 @@ from ..http.parameters import NOTE, Parameter
 from ..http.permission import IN_HANDLER, PER_ROW
 from ..http.query import Query
 from ..http.respond import Reply
-from . import gateways, warnings
+from . import gateways, previews, warnings
 from .config_permission import (
     MAY_WRITE,
     SEES_READABLE,
@@ -126,6 +127,7 @@ async def _prepare_write(call: Call, body: bytes) -> tuple[Entry, Builder]:
     _CAS,
     *WRITES,
     *_REFUSED,
+    review.SHOWN,
 )
 @ROUTES.add(
     "DELETE /v1/config/{kind}",
@@ -173,6 +175,8 @@ async def _propose(
     """Validates and commits the command. Returns whether the compare-and-set held, and the warnings."""
     try:
         command, states = await _dry_run(call, build, entry)
+        if entry is None:
+            await previews.require_shown(call, states, [key])
         if review.review_of(call).is_asked:
             await _propose_reviewed(call, command, states, key)
         else:
@@ -250,9 +254,11 @@ def get(reading: ReadRequest) -> ReadResult:
 
 @ROUTES.add("GET /v1/internal/ui/config-names", PER_ROW, list[Json], SEES_READABLE, INTERNAL, is_cached=True)
 def list_names(reading: ReadRequest) -> ReadResult:
-    """List the names of config entries."""
+    """List the names of config entries, and of the deleted ones that the history has."""
     by_kind = {kind: _list_entries(reading, kind) for kind in sorted(KINDS)}
     rights = reading.caller.may
+    stored = {(kind, row["Name"]) for kind, listing in by_kind.items() for row in listing.body}
+    deleted = {revision.key for revision in reading.state[REVISIONS].values()} - stored
     shown = [
         {
             "Kind": kind,
@@ -262,12 +268,14 @@ def list_names(reading: ReadRequest) -> ReadResult:
                 {"Name": row["Name"], "MayWrite": may_access(rights, kind, row["Name"], Access.WRITE)}
                 for row in listing.body
             ],
+            "Deleted": sorted(
+                name for of, name in deleted if of == kind and may_access(rights, kind, name, Access.READ)
+            ),
         }
         for kind, listing in by_kind.items()
     ]
-    return read_result(
-        reading.state.read(None, *(key for listing in by_kind.values() for key in listing.keys)), shown
-    )
+    keys = (key for listing in by_kind.values() for key in listing.keys)
+    return read_result(reading.state.read(None, WATCH_CHANGES, *keys), shown)
 
 
 def _get_entry(reading: ReadRequest, kind: str, name: str) -> ReadResult:

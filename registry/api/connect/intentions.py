@@ -26,6 +26,7 @@ from ...catalog.tables.intentions import (
 )
 from ...changes.access.finding import States
 from ...changes.flaws import refuse_new_flaws
+from ...config_entries.errors import InvalidEntry
 from ...config_entries.service_intentions import (
     AUDIT,
     ServiceIntentions,
@@ -48,7 +49,7 @@ from ..http.parameters import NOTE, Parameter
 from ..http.permission import IN_HANDLER, PER_ROW
 from ..http.query import Query
 from ..http.respond import Reply
-from . import warnings
+from . import previews, warnings
 from .intention_requests import (
     DESTINATION,
     SOURCE,
@@ -108,6 +109,7 @@ def _require_write(call: Call) -> None:
     *WRITES,
     _KEEP,
     review.ACCEPT,
+    review.SHOWN,
     Status(409, _ExactConflict),
     first(_require_write),
 )
@@ -161,6 +163,8 @@ def get_exact(reading: ReadRequest) -> ReadResult:
     DESTINATION,
     CAS,
     *WRITES,
+    review.ACCEPT,
+    review.SHOWN,
     CHANGED,
     first(_require_write),
 )
@@ -197,9 +201,15 @@ async def _write(
         stored = before[INTENTIONS].get((destination, entry.sources[0].key))
         old = replace(entry, sources=(stored.as_source,)) if stored else None
         may_read = partial(can_read.mesh_service, call.caller.may)
-        await compute_in_slices(refuse_new_flaws(before, after, old, entry, may_read))
+        try:
+            await compute_in_slices(refuse_new_flaws(before, after, old, entry, may_read))
+        except InvalidEntry as flaw:  # the request has one intention, and no list of them
+            raise BadRequest(str(flaw).replace("Sources[0].", "")) from None
     key = ServiceIntentions.KIND, destination
     states = States(before, after)
+    if review.SHOWN.is_in(call.query):
+        apply_cas(call, "intention", INTENTIONS, destination, source)  # no consent would mend a stale edit
+        review.require_shown(call, await previews.of_intention(call, states, [key]))
     keeps_all = _KEEP.of(call.query)
     if keeps_all or (source == WILDCARD and review.review_of(call).is_asked):  # `*` outranks `NAME => *`
         for deciding in product((destination, WILDCARD), (source, WILDCARD)):

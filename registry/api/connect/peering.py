@@ -203,6 +203,7 @@ def get(reading: ReadRequest) -> ReadResult:
     _NAME,
     CAS,
     *peer_credentials.PARAMETERS,
+    review.SHOWN,
     WARNS,
     CONFLICT,
     review.reviewed,
@@ -215,6 +216,7 @@ async def delete(call: Call) -> Reply:
     state = call.parts.log.view()
     command = DeletePeering(name=call.require_name(_NO_NAME), remembers_name=True)
     apply_cas(call, "peering", PEER_LINKS, call.name)
+    review.require_shown(call, peer_credentials.describe_deletion(call, call.name))
     has_tokens = state[ROLE_EXPORTS].has_prefix((call.name,)) or (call.name,) in state[FORMER_EXPORTS]
     texts = offline_peer_warnings(state, [call.name] if has_tokens else [])
     texts += impact.of_peering_deletion(call, call.name)

@@ -39,6 +39,7 @@ from ..http.declare import Routes
 from ..http.handling import Call
 from ..http.permission import PER_ROW
 from ..http.respond import Reply
+from ..mesh.ineffective_denies import find_ineffective
 from .config_permission import SEES_READABLE, may_access
 
 ROUTES = Routes("config")
@@ -64,6 +65,8 @@ async def write_warnings(
     Call this after the commit, so that computing the warnings never delays a new deny rule.
     """
     await review.note_entries(call, states, entries)
+    if review.review_of(call).is_asked:
+        review.review_of(call).remains = await compute_in_slices(find_ineffective(call, states))
     texts = [*first, *format_findings(await visible_findings(call, states, entries), Level.WARNING)]
     texts += await compute_in_slices(closing_warnings(call.caller.may, states, entries))
     written = list(filter(None, entries.values()))

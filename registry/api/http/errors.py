@@ -77,10 +77,7 @@ class BodyTooLarge(ApiError):
 class ValueTooLarge(BodyTooLarge):
     """Expected. The value of a key is over its bound."""
 
-    TEXT = (
-        "Request body({size} bytes) too large, max size: {limit} bytes. See "
-        "https://developer.hashicorp.com/docs/agent/config/config-files#kv_max_value_size."
-    )
+    TEXT = "Request body({size} bytes) too large, max size: {limit} bytes."
 
 
 class LimitExceeded(ApiError):

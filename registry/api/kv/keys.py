@@ -32,11 +32,12 @@ from ...catalog.tables.kv import (
     validate_key,
 )
 from ...errors import InvalidSession
+from .. import review
 from ..http import parameters
 from ..http.declare import Routes
 from ..http.errors import BadRequest, ValueTooLarge
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
-from ..http.operation import NOT_FOUND, Binary, Rights, Sees, Text
+from ..http.operation import NOT_FOUND, Binary, Rights, Sees, Status, Text
 from ..http.parameters import Parameter
 from ..http.permission import IN_HANDLER
 from ..http.query import Query
@@ -218,27 +219,40 @@ async def put(call: Call, body: Annotated[Binary, MAY_BE_EMPTY, "The value, up t
     _KEY,
     _RECURSE,
     _CAS,
+    review.SHOWN,
+    review.ACCEPT,
+    Status(409, Annotated[Text, "With `recurse`: `shown` does not fit."]),
 )
 async def delete(call: Call) -> Reply:
     """Delete a key, or the keys with a prefix.
 
-    An empty prefix deletes all keys. A prefix that begins with a slash is refused.
+    An empty prefix deletes all keys. A prefix that begins with a slash is refused, unless the request
+    has `shown`.
     """
     _reject_conflicting_flags(call.query, _RECURSE, _CAS)
     expected = _CAS.of(call.query)
     if _RECURSE.of(call.query):
-        if call.name.startswith("/"):  # as from a shell's "$UNSET/"
+        is_shown = review.SHOWN.is_in(call.query)
+        if call.name.startswith("/") and not is_shown:  # as from a shell's "$UNSET/"
             raise BadRequest(
                 f"Prefix {call.name[:256]!r}: this path ignores leading slashes, and would delete other "
                 "keys; omit them, or use delete-tree in /v1/txn"
             )
-        prefix = _parse_key(call.name, is_prefix=True)
+        prefix = call.name
+        validate_key(prefix, is_prefix=True)
         _authorize(call, KvOp.DELETE_TREE, prefix)
+        if is_shown:
+            review.require_shown(call, describe_deletion(call, prefix))
         return await _propose(call, lambda stamp: delete_kv_tree(stamp, prefix))
     key = _parse_key(call.name)
     _authorize(call, KvOp.DELETE, key)
     _refuse_namesake(call, key)
     return await _propose(call, lambda stamp: delete_kv(stamp, key, expected_index=expected))
+
+
+def describe_deletion(call: Call, prefix: str) -> list[str]:
+    count = len(read_keys_under(call.parts.log.view(), prefix).rows)
+    return [f"this deletes {count:,} key{'s' * (count != 1)}"] if count else []
 
 
 def _refuse_namesake(call: Call, key: str) -> None:

@@ -15,6 +15,7 @@ from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...catalog import rules
 from ...catalog.state import State
+from ...catalog.tables.changes import WATCH_CHANGES
 from ...catalog.tables.intentions import SERVICE_INTENTIONS
 from ...catalog.tables.losses import ANY, NAMES_MAX, RECEIPTS, Loss, bounded, note_confirmed, unconfirmed_part
 from ...catalog.tables.services import SERVICES, instance_key, watch_instance
@@ -59,6 +60,11 @@ _SHARED = parameters.texts(
 _AS_OF = parameters.unsigned(
     "as-of", "The catalog index of the loss. Without it, all later changes count too."
 )
+_DENIES = parameters.flag(
+    "denies",
+    "Check what anybody's last writes have taken away from the intentions that the token may read. "
+    "It replaces the other parameters, and needs no further right.",
+)
 _DEREGISTERED = parameters.text(
     "deregistered", "The id of an instance that was just deregistered at this agent."
 )
@@ -81,6 +87,7 @@ _CLUSTER_WIDE = ("acl", "mesh", "operator", "peering")
     ),
     *(_SERVICES, _ENTRIES, _SOURCE, _REVOCATIONS, _REVOKED, _TOKENS, _ACCESSORS, _SHARED, _AS_OF),
     _DEREGISTERED,
+    _DENIES,
     at_leader,
 )
 async def get_enforcement(call: Call) -> Reply:
@@ -91,11 +98,15 @@ async def get_enforcement(call: Call) -> Reply:
     """
     written = [(kind, name) for kind, _, name in (text.partition("/") for text in _ENTRIES.of(call.query))]
     named = _named_loss(call)
-    _require_rights(call, named, written)
+    if _DENIES.of(call.query):
+        named = Loss()
+        written = await _lagging_intentions(call)
+    else:
+        _require_rights(call, named, written)
     await call.parts.log.read_index()
     state = call.parts.log.view()
     last = await _last_write(call, state, written) if written else LastWrite([named])
-    reports = [await find_unconfirmed(call, loss) for loss in last.losses]
+    reports = await asyncio.gather(*(find_unconfirmed(call, loss) for loss in last.losses))
     places = list(dict.fromkeys(place for report in reports for place in report.unconfirmed))
     # An agent answers a deregistration before the servers know of it.
     deregistered = _DEREGISTERED.of(call.query)
@@ -117,6 +128,20 @@ async def get_enforcement(call: Call) -> Reply:
         "Peers": told_peers if may.allows("peering", "", Access.READ) else [],
     }
     return call.json(answer)
+
+
+async def _lagging_intentions(call: Call) -> list[tuple[str, str]]:
+    """The entries of intentions of those services whose proxies lack the last change of any entry.
+
+    The log notes when all have it, so a healthy mesh is asked once for each change.
+    """
+    may = call.caller.may
+    if not may.allows_any_intention(Access.READ):
+        return []
+    everything = Loss(frozenset([ANY]), at_index=call.parts.log.view().index_of(WATCH_CHANGES))
+    lagging = {place.service for place in (await find_unconfirmed(call, everything)).unconfirmed}
+    names = [name for name in sorted(lagging) if may.allows_intention(name, Access.READ)]
+    return [(SERVICE_INTENTIONS, name) for name in (*names, ANY)] if names else []
 
 
 def defaults_of(call: Call) -> Defaults:

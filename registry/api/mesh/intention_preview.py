@@ -12,7 +12,9 @@ from ...changes.access.finding import Level, States, format_findings
 from ...measurements.history import HOUR_S, STEP_S
 from ...measurements.preview import ACTIONS, NO_CUTS, Change, Effect, apply_change, predict_effects, summary
 from ...observe.traffic import compute_in_slices
+from .. import review
 from ..changes.views import visible_effects, visible_source
+from ..connect import previews
 from ..connect.intention_requests import DESTINATION, SOURCE
 from ..connect.intentions import MAY_READ
 from ..connect.warnings import visible_findings, xds_proxies
@@ -49,6 +51,7 @@ BLIND_NOTES = (
     DESTINATION,
     _ACTION,
     at_leader,
+    review.compares_once,
 )
 async def preview(call: Call) -> Reply:
     """Preview a change of an intention.
@@ -83,10 +86,13 @@ async def preview(call: Call) -> Reply:
     coverage = render_coverage(call, span, note)
     if not call.caller.may.allows_all("service", Access.READ):
         coverage["Notes"].append("This counts only the calls that the token may see.")
-    access = await visible_findings(call, States(state, after), [(SERVICE_INTENTIONS, change.destination)])
+    states = States(state, after)
+    keys = [(SERVICE_INTENTIONS, change.destination)]
+    access = await visible_findings(call, states, keys)
     coverage["Notes"] += BLIND_NOTES
     shown: answers.IntentionPreview = {
         **coverage,
+        "Preview": review.render_preview(await previews.of_intention(call, states, keys)),
         "Summary": summary(visible) + f" {NO_CUTS}." * stay,
         "Warnings": list(format_findings(access, Level.WARNING)),
         "WouldDeny": _count_requests(visible, "deny"),

@@ -1,13 +1,9 @@
 """`/v1/mesh/remaining-access`: who may still call after a deny, or after the deletion of an allow."""
 
-from collections import defaultdict
-from collections.abc import Sequence
-
 from weft.answers.intentions import RemainingAccess
 
 from ...acl.access import Access
-from ...changes.remaining import AllowedCall, find_allowed_calls
-from ...intentions.groups import display_name
+from ...changes.remaining import find_allowed_calls
 from ...observe.traffic import compute_in_slices
 from ..connect.intention_requests import DESTINATION, SOURCE, parse_endpoints
 from ..connect.intentions import MAY_READ
@@ -18,11 +14,10 @@ from ..http.operation import Sees
 from ..http.permission import IN_HANDLER
 from ..http.respond import Reply
 from ..http.route import at_leader
+from .ineffective_denies import describe_calls
 
 ROUTES = Routes("intentions")
 _PORTS = parameters.texts("port", "Count only calls to this named port. Repeat it for several.")
-
-NAMED_MAX = 8
 
 
 @ROUTES.add(
@@ -49,23 +44,4 @@ async def get_remaining_access(call: Call) -> Reply:
     readable = call.read_filter.filter(
         await compute_in_slices(search), lambda may, row: may.allows_intention(row.destination, Access.READ)
     )
-    return call.json(RemainingAccess(Text=_describe(list(readable))))
-
-
-def _describe(calls: Sequence[AllowedCall]) -> str:
-    services_by_caller = defaultdict[str, list[str]](list)
-    for allowed in calls[:NAMED_MAX]:
-        services_by_caller[allowed.source].append(allowed.destination + _cause(allowed))
-    parts = [f"{caller} may still call {', '.join(names)}" for caller, names in services_by_caller.items()]
-    if len(calls) > NAMED_MAX:
-        parts.append(f"and {len(calls) - NAMED_MAX:,} more")
-    return "; ".join(parts)
-
-
-def _cause(allowed: AllowedCall) -> str:
-    """Names what allows the call, unless that is the pair's own intention."""
-    row = allowed.intention
-    if row is None:
-        return " (by the default intention)"
-    is_own = (row.source, row.destination) == (allowed.source, allowed.destination)
-    return "" if is_own else f" (by {display_name(row)})"
+    return call.json(RemainingAccess(Text=describe_calls(list(readable))))

@@ -64,6 +64,8 @@ def list_machines(reading: ReadRequest) -> ReadResult:
     CAS,
     _UNKNOWN,
     _STALE,
+    review.ACCEPT,
+    review.SHOWN,
     review.reviewed,
 )
 async def change(call: Call, body: MachineRequest) -> Reply:

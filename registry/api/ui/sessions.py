@@ -59,7 +59,7 @@ async def sign_in(call: Call, body: Annotated[SignIn, Schema("object")]) -> Repl
     # A session's token is refused here, so that a session cannot prolong itself by signing in again.
     if authenticator.session(secret) or not await _resolve_accessor_id(call, secret):
         raise Forbidden(
-            "This token is unknown or has expired. Enter a valid SecretID, or a JWT and an auth method."
+            "This token is unknown or has expired. Enter a token's secret, or a JWT and an auth method."
         )
     session = BrowserSession(secret, call.parts.writer.now_ms() + LIFETIME_S * 1000, owns_token=bool(method))
     key, cookie = authenticator.sessions.seal(session, call.parts.entropy)

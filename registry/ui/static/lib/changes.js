@@ -5,7 +5,6 @@ import { announce, write } from "./confirmations.js";
 import { dialog, inform } from "./dialog.js";
 import { h } from "./dom.js";
 import { count, withLocalTimes } from "./format.js";
-import { offerOverride } from "./refusals.js";
 import { grid } from "./table.js";
 import { facts, notice, time, toast } from "./widgets.js";
 
@@ -13,8 +12,9 @@ import { facts, notice, time, toast } from "./widgets.js";
 /** @typedef {{Kind: string, Name: string, Action: string, Fields?: Field[], Owner?: Omit<Field, "Path">}} Diff */
 /**
  * @typedef {object} Forecast
- * @property {{Text: string}[]} Warnings
- * @property {{Text: string, Effect: string}[]} Traffic
+ * @property {{Findings: string[], ID: string}} [Preview]
+ * @property {{Text: string}[]} [Warnings]
+ * @property {{Text: string, Effect: string}[]} [Traffic]
  * @property {string[]} Notes
  */
 /** @typedef {Forecast & {Entries: Diff[], Since: number}} Plan */
@@ -52,17 +52,36 @@ function diff(entries) {
 export const planView = (plan) => [diff(plan.Entries), forecastView(plan)];
 
 /** @param {Forecast} forecast */
-function forecastView({ Warnings, Traffic, Notes }) {
+function forecastView({ Preview, Warnings = [], Traffic, Notes }) {
+  const texts = new Set([...(Preview?.Findings ?? []), ...Warnings.map((warning) => warning.Text)]);
   return [
-    Warnings.map((warning) => notice("warn", warning.Text)),
-    h("h3", {}, "Calls of the last hour"),
-    Traffic.length
-      ? Traffic.map((effect) =>
-          effect.Effect === "deny" ? notice("denied", effect.Text) : h("p", {}, effect.Text),
-        )
-      : h("p", {}, "No call that your token may see is affected."),
+    findingsNotice([...texts]),
+    Traffic && h("h3", {}, "Calls of the last hour"),
+    Traffic?.map(({ Effect, Text }) => (Effect === "deny" ? notice("denied", Text) : h("p", {}, Text))),
+    Traffic?.length === 0 && h("p", {}, "No call that your token may see is affected."),
     h("small", { class: "muted" }, withLocalTimes(Notes.join(" "))),
   ];
+}
+
+/** @param {string[]} texts */
+export function findingsNotice(texts) {
+  const items = texts.map((text) => h("li", {}, text));
+  return items.length > 0 && notice("warn", h("strong", {}, "Before you go on"), h("ul", {}, items));
+}
+
+/**
+ * Shows what the server says of a deletion, and asks. `submit` gets the query that accepts only that.
+ * @param {string} what Such as "the policy web".
+ * @param {{kind: string, name: string}} object
+ * @param {string} text
+ * @param {(query: import("./api.js").Query) => unknown} submit
+ */
+export async function askToDelete(what, object, text, submit) {
+  /** @type {Forecast} */
+  const forecast = await get("internal/ui/deletion", object);
+  const shown = forecast.Preview?.ID ?? "none";
+  const body = [h("p", {}, text), forecastView(forecast)];
+  return dialog(`Delete ${what}`, "Delete", (_, override) => submit({ shown, ...override }), body);
 }
 
 /** @param {string} owner Of the folder that has the entry, or "". */
@@ -96,14 +115,14 @@ export async function openChange(number) {
   ];
   const title = `Change ${number}`;
   return change.MayUndo && !change.UndoRefusal
-    ? dialog(title, "Undo", (_, override) => undo(number, Boolean(override)), body)
+    ? dialog(title, "Undo", (_, override) => undo(number, change.UndoPlan.Preview?.ID, override), body)
     : inform(title, body);
 }
 
-/** @type {(number: number, Force: boolean) => Promise<void>} */
-async function undo(number, Force) {
-  const sent = write("PUT", `mesh/undo/${number}`, { json: { Force } });
-  const written = await sent.catch(offerOverride("Undo anyway"));
+/** @type {(number: number, shown: string, override?: import("./refusals.js").Override) => Promise<void>} */
+async function undo(number, shown, { accept, force } = {}) {
+  const options = { query: { shown, accept }, json: { Force: force } };
+  const written = await write("PUT", `mesh/undo/${number}`, options, "Undo");
   const done = written.Result;
   if (done.Kept.length) toast("Certificates were not restored: their old keys are gone.", "warn");
   if (done.Number) announce(`Change ${number} is undone`, written);

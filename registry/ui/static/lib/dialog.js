@@ -51,6 +51,7 @@ export async function dialog(title, label, submit, ...children) {
     children,
   );
   body.lastElementChild?.append(cancel, progress);
+  cancel.autofocus = !body.querySelector("[name]"); // so a second Enter confirms nothing
   element.append(body);
   element.oncancel = (event) => {
     if (body.ariaBusy) event.preventDefault();

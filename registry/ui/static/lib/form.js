@@ -14,7 +14,7 @@ import { button, notice } from "./widgets.js";
  * @typedef {object} FieldOptions
  * @property {string | number | boolean} [value]
  * @property {Child} [hint]
- * @property {string} [api] Its name in the API. An error shows the label in place of a path with this name.
+ * @property {string} [api] Its names in the API. An error shows the label in place of a path with one.
  * @property {string} [type]
  * @property {string} [placeholder]
  * @property {boolean} [required]
@@ -22,6 +22,7 @@ import { button, notice } from "./widgets.js";
  * @property {number} [rows] Makes a text area.
  * @property {string[] | Values} [options] Makes a select: its values, or their titles by value.
  * @property {string[]} [suggestions]
+ * @property {"draft"} [class] A link asks before it discards what was typed here.
  */
 
 let fieldCount = 0;
@@ -109,8 +110,13 @@ export function form(label, submit, ...children) {
     try {
       await submit(valuesOf(element), override);
     } catch (error) {
-      const offer = error instanceof Overridable && button(error.label, () => run(error.override), "danger");
-      redraw(problem, notice("bad", wordedFor(error, element), offer && h("div", {}, offer)));
+      const offer =
+        error instanceof Overridable &&
+        button(error.label, () => run({ ...override, ...error.override }), "danger");
+      redraw(
+        problem,
+        notice(offer ? "warn" : "bad", wordedFor(error, element), offer && h("div", {}, offer)),
+      );
     } finally {
       element.ariaBusy = null;
     }

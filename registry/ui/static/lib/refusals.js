@@ -6,7 +6,7 @@ const CHANGED = "Someone has changed this meanwhile, so nothing was done. Cancel
 const DECODING = /^Request decod\w+ failed: /; // Consul's clients expect these words
 const QUOTE_OR_PATH = /(?<!\w)'[^']*'|"[^"]*"|(\w+(?:\.\w+|\[\d+\])*)/g;
 
-/** @typedef {{accept?: string}} Override `accept` is the id that the refusal has given. */
+/** @typedef {{accept?: string, force?: true}} Override `accept` is the id that the refusal has given. */
 
 /** A refusal that the user may override. A form shows `label` on a button that submits it again. */
 export class Overridable extends Error {
@@ -30,7 +30,8 @@ export function offerOverride(label) {
   return (/** @type {import("./api.js").ApiError} */ error) => {
     const mayOverride = error.code === "needs_override" || error.code === "not_accepted";
     if (!mayOverride) throw error;
-    throw new Overridable(`${error.facts.problem}.`, label, { accept: error.facts.accept });
+    const { problem, accept } = error.facts;
+    throw new Overridable(`Nothing was done: ${problem}.`, label, accept ? { accept } : { force: true });
   };
 }
 
@@ -45,7 +46,7 @@ export function wordedFor(error, form) {
   const labels = new Map();
   for (const control of form.querySelectorAll("[data-api]")) {
     const { dataset, labels: own } = /** @type {HTMLInputElement} */ (control);
-    labels.set(dataset.api, own?.[0].textContent);
+    for (const name of dataset.api?.split(" ") ?? []) labels.set(name, own?.[0].textContent);
   }
   /** @type {(whole: string, path?: string) => string} */
   const relabel = (whole, path = "") =>

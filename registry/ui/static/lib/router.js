@@ -2,6 +2,7 @@
 
 import { ApiError, queryString } from "./api.js";
 import { setTitle } from "./cluster.js";
+import { confirm } from "./dialog.js";
 import { byId, h, nodes, redraw } from "./dom.js";
 import { clock, messageOf } from "./format.js";
 import { forgetHidden } from "./hidden.js";
@@ -98,6 +99,7 @@ export class Page {
     redraw(byId("moment"));
     redraw(byId("banner"));
     for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+    document.querySelector(".draft")?.classList.remove("draft"); // it stays in view until the next page is drawn
   }
 
   #report() {
@@ -169,8 +171,12 @@ function followLink(event) {
   const anchor = event.target instanceof Element && event.target.closest("a");
   if (!(anchor instanceof HTMLAnchorElement) || !anchor.href.startsWith(BASE.href)) return;
   event.preventDefault();
-  if (anchor.hash) byId(anchor.hash.slice(1)).focus();
-  else navigate(anchor.href);
+  if (anchor.hash) return byId(anchor.hash.slice(1)).focus();
+  const draft = document.querySelector("textarea.draft");
+  const leave = () => navigate(anchor.href);
+  if (draft instanceof HTMLTextAreaElement && draft.value !== draft.defaultValue.replaceAll("\r\n", "\n"))
+    confirm("Leave this page", "Your text is not saved.", "Discard it", leave);
+  else leave();
 }
 
 /**

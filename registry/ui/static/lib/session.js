@@ -13,6 +13,8 @@ import { button, card, notice } from "./widgets.js";
 const ENDPOINT = new URL("../../v1/ui-session", import.meta.url);
 // One origin may serve several clusters, each under its own path.
 const STORAGE_NAME = `weft-session ${ENDPOINT.pathname}`;
+/** What a user's writes still wait for. It goes with the session, because the next user must not see it. */
+export const UNCONFIRMED_NAME = `weft-unconfirmed ${new URL("../../", import.meta.url).pathname}`;
 const SIGN_OUT_MS = 3000;
 
 const key = storedKey();
@@ -34,6 +36,7 @@ export function sessionHeaders() {
 
 /** @param {Error} error The server's answer that the session has ended. */
 export function endSession(error) {
+  localStorage.removeItem(UNCONFIRMED_NAME);
   session.abort(error);
 }
 
@@ -125,6 +128,7 @@ async function signOut() {
 
 /** Ends the session with which this page loaded. Its key is gone already, so the request may fail. */
 async function leaveSession() {
+  localStorage.removeItem(UNCONFIRMED_NAME);
   if (key !== null) {
     const options = { method: "DELETE", headers: sessionHeaders(), signal: AbortSignal.timeout(SIGN_OUT_MS) };
     await fetch(ENDPOINT, options).catch(() => null);

@@ -1,6 +1,7 @@
 /** Access control: a list of tokens, policies or roles, and with `?id=` one of them. */
 
 import { get, path, send, unless } from "../lib/api.js";
+import { askToDelete } from "../lib/changes.js";
 import { announce, write } from "../lib/confirmations.js";
 import { dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
@@ -129,50 +130,28 @@ async function create(kind) {
 async function edit(page, kind, id) {
   const route = routeOf(kind, id);
   const row = await get(route);
-  /** @param {Record<string, string>} values */
-  async function save(values) {
+  /** @type {import("../lib/form.js").Submit} */
+  const save = async (values, override) => {
     const json = { ...row, ...kind.read(values, row) };
-    const written = await write("PUT", route, { query: { cas: row.ModifyIndex }, json });
+    const written = await write("PUT", route, { query: { cas: row.ModifyIndex, ...override }, json });
     announce(`Saved the ${kind.noun} ${nameOf(row)}`, written);
     await page.refresh();
-  }
+  };
   return dialog(`Edit the ${kind.noun} ${nameOf(row)}`, "Save", save, await kind.fields(row));
 }
 
 /** @type {(kind: Kind, id: string) => Promise<boolean>} */
 async function remove(kind, id) {
   const row = await get(routeOf(kind, id));
-  const isToken = kind === KINDS.tokens;
-  const held = isToken ? await holdingsOf(idOf(row)) : {};
-  async function submit() {
-    const ending = isToken ? { credentials: "revoke" } : {};
-    const query = { cas: row.ModifyIndex, ...ending };
-    const written = await write("DELETE", routeOf(kind, idOf(row)), { query });
-    announce(`Deleted the ${kind.noun} ${nameOf(row)}`, written);
-    go("access", { tab: kind.tab });
-  }
-  return dialog(
-    `Delete the ${kind.noun} ${nameOf(row)}`,
-    held.Credentials?.length ? "Delete and revoke" : "Delete",
-    submit,
-    listed("warn", "These instances and certificates are revoked, and their calls fail:", held.Credentials),
-    h("p", {}, `Everyone who uses "${nameOf(row)}" loses its rights.`),
-    listed(
-      "info",
-      "These belong to their machines, and go on. If the unit of one still stores this token, run weft enable for it before it restarts:",
-      held.Adopted,
-    ),
+  const what = `the ${kind.noun} ${nameOf(row)}`;
+  return askToDelete(
+    what,
+    { kind: kind.noun, name: idOf(row) },
+    "You cannot undo this.",
+    async (accepted) => {
+      const query = { cas: row.ModifyIndex, ...accepted };
+      announce(`Deleted ${what}`, await write("DELETE", routeOf(kind, idOf(row)), { query }));
+      go("access", { tab: kind.tab });
+    },
   );
-}
-
-/** @type {(accessor: string) => Promise<{Credentials?: string[], Adopted?: string[]}>} */
-async function holdingsOf(accessor) {
-  const { Tokens } = await get("acl/holdings", { accessor, consistent: true });
-  return Tokens.find((/** @type {Row} */ token) => token.AccessorID === accessor) ?? {};
-}
-
-/** @type {(level: "warn" | "info", text: string, names?: string[]) => HTMLElement | false} */
-function listed(level, text, names = []) {
-  const lines = names.map((name) => h("div", {}, name));
-  return names.length > 0 && notice(level, h("strong", {}, text), lines);
 }

@@ -1,9 +1,9 @@
 /** Config entries: the list, and with `?kind=&name=` the editor. `?kind=` alone starts a new entry. */
 
 import { ApiError, get, path, send, unless } from "../lib/api.js";
-import { ownerNotice, planView } from "../lib/changes.js";
+import { askToDelete, ownerNotice, planView } from "../lib/changes.js";
 import { announce, write } from "../lib/confirmations.js";
-import { confirm, dialog } from "../lib/dialog.js";
+import { dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
 import { field, form, valuesOf } from "../lib/form.js";
 import { go, link } from "../lib/router.js";
@@ -12,7 +12,7 @@ import { button, card, code, heading, notice } from "../lib/widgets.js";
 import { historyCard, isUndoByWatch, recentChanges, watchNotice } from "./config/history.js";
 
 /** @import { Page } from "../lib/router.js" */
-/** @typedef {{Kind: string, OnlyName: string, MayCreate: boolean, Entries: {Name: string, MayWrite: boolean}[]}} Kind */
+/** @typedef {{Kind: string, OnlyName: string, MayCreate: boolean, Entries: {Name: string, MayWrite: boolean}[], Deleted: string[]}} Kind */
 /** @typedef {{Kind: string, Name: string}} Entry */
 /** @typedef {{Type: string, Status: string, Reason: string, Message: string}} Condition */
 /** @typedef {{Text: string, Since: number}} Source */
@@ -41,8 +41,13 @@ async function showList(page) {
     empty: "There is no config entry that your token may read.",
     search: page,
     columns: [
-      { title: "Name", value: (entry) => entry.name, cell: (entry) => link("config", entry, entry.name) },
-      { title: "Kind", value: (entry) => entry.kind },
+      {
+        title: "Name",
+        value: (row) => row.name,
+        cell: ({ kind, name }) => link("config", { kind, name }, name),
+      },
+      { title: "Kind", value: (row) => row.kind },
+      { title: "State", optional: true, value: (row) => row.state },
     ],
   });
   page.show(
@@ -62,9 +67,12 @@ async function showList(page) {
         field("Kind", "kind", { options, value: "service-defaults" }),
       );
     redraw(actions, options.length > 0 && button("New entry", choose, "primary"));
-    list.update(
-      kinds.flatMap(({ Kind, Entries }) => Entries.map((entry) => ({ kind: Kind, name: entry.Name }))),
-    );
+    list.update([
+      ...kinds.flatMap(({ Kind, Entries }) => Entries.map((entry) => ({ kind: Kind, name: entry.Name }))),
+      ...kinds.flatMap(({ Kind, Deleted }) =>
+        Deleted.map((name) => ({ kind: Kind, name, state: "deleted" })),
+      ),
+    ]);
   });
 }
 
@@ -184,21 +192,25 @@ function editor({ Text, Since }, entry) {
     if (entry && (Kind !== entry.Kind || Name !== entry.Name))
       throw new Error("Kind and Name cannot change. Create a new entry instead.");
 
-    /** @param {Record<string, string>} values */
-    async function save({ note, watch }) {
+    /** @type {import("../lib/form.js").Submit} */
+    const save = async ({ note, watch }, override) => {
       const written = await write("PUT", "mesh/apply", {
-        query: { note },
+        query: { note, shown: plan.Preview?.ID, ...override },
         json: { ...json, Watch: watch ? WATCH : "" },
       }).catch(explain);
       go("config", { kind: Kind, name: Name });
       announce(`Saved ${Kind} ${Name}`, written, watch && "its watch may still undo it");
-    }
+    };
 
     const guard = field(`Undo if calls fail or are denied within ${WATCH}`, "watch", { type: "checkbox" });
     await dialog(`Plan for ${Kind} ${Name}`, "Save", save, planView(plan), field("Note", "note"), guard);
   }
 
-  return form("Show plan", review, field("Entry as HCL or JSON", "body", { value: Text, rows: 20 }));
+  return form(
+    "Show plan",
+    review,
+    field("Entry as HCL or JSON", "body", { value: Text, rows: 20, required: true, class: "draft" }),
+  );
 }
 
 /** @type {(error: unknown) => never} */
@@ -209,8 +221,8 @@ function explain(error) {
 /** @type {(page: Page, entry: Entry & {ModifyIndex: number}, change: number) => Promise<boolean>} */
 function remove(page, { Kind, Name, ModifyIndex: cas }, change) {
   const text = `The sidecars stop applying it${change ? `, as change ${change} left it` : ""}. Its history can restore it.`;
-  return confirm(`Delete ${Kind} ${Name}`, text, "Delete", async () => {
-    const written = await write("DELETE", path`config/${Kind}/${Name}`, { query: { cas } });
+  return askToDelete(`${Kind} ${Name}`, { kind: Kind, name: Name }, text, async (accepted) => {
+    const written = await write("DELETE", path`config/${Kind}/${Name}`, { query: { cas, ...accepted } });
     if (!written.Result) throw new Error(CHANGED);
     announce(`Deleted ${Kind} ${Name}`, written);
     await page.refresh();

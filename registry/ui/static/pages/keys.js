@@ -1,9 +1,11 @@
 /** The key-value store: `?prefix=` lists a folder, and `?key=` edits one key. */
 
 import { ApiError, get, path, request, send, unless } from "../lib/api.js";
+import { askToDelete } from "../lib/changes.js";
 import { confirm, dialog } from "../lib/dialog.js";
 import { field, form } from "../lib/form.js";
 import { plural } from "../lib/format.js";
+import { offerOverride } from "../lib/refusals.js";
 import { may } from "../lib/rights.js";
 import { go, link } from "../lib/router.js";
 import { table } from "../lib/table.js";
@@ -43,20 +45,17 @@ async function showFolder(page, prefix) {
 }
 
 /**
- * `kv/` ignores leading slashes. A transaction takes a prefix as it is.
+ * `kv/` ignores leading slashes, and takes a missing `a//b` for `a/b`. A transaction takes a prefix as it is.
  * @type {(prefix: string) => Promise<string[]>}
  */
 async function namesIn(prefix) {
-  if (!prefix.startsWith("/"))
+  if (!`/${prefix}`.match(/\/\.?\//))
     return (await unless([404], get(path`kv/${prefix}`, { keys: true, separator: "/" }))) ?? [];
   /** @type {{Results: {KV: Entry}[] | null}} */
-  const { Results } = await transact("get-tree", prefix);
+  const { Results } = await send("PUT", "txn", { json: [{ KV: { Verb: "get-tree", Key: prefix } }] });
   const names = Results?.map(({ KV }) => KV.Key.slice(0, KV.Key.indexOf("/", prefix.length) + 1) || KV.Key);
   return [...new Set(names)];
 }
-
-/** @type {(verb: string, key: string) => Promise<any>} */
-const transact = (verb, key) => send("PUT", "txn", { json: [{ KV: { Verb: verb, Key: key } }] });
 
 /** @type {(page: Page, key: string) => Promise<void>} */
 async function showKey(page, key) {
@@ -82,7 +81,9 @@ async function showKey(page, key) {
         ),
         code(entry.Value ?? ""),
       ];
-    return mayWrite ? form("Save", save, field("Value", "value", { value: text, rows: 16 })) : code(text);
+    return mayWrite
+      ? form("Save", save, field("Value", "value", { value: text, rows: 16, class: "draft" }))
+      : code(text);
   }
 
   page.show(
@@ -107,9 +108,10 @@ async function read(key) {
   if (key.startsWith("/"))
     throw new ApiError(400, `The key "${key}" begins with a slash. Use /v1/txn, or delete its folder.`);
   const response = await unless([404], request("GET", path`kv/${key}`));
-  if (!response) throw new ApiError(404, `The key "${key}" does not exist.`);
   // Flags have 64 bits, and a number would round them.
-  return JSON.parse((await response.text()).replace(/,"Flags":(\d+)/, ',"Flags":"$1"'))[0];
+  const entry = response && JSON.parse((await response.text()).replace(/,"Flags":(\d+)/, ',"Flags":"$1"'))[0];
+  if (entry?.Key !== key) throw new ApiError(404, `The key "${key}" does not exist.`);
+  return entry;
 }
 
 /**
@@ -173,14 +175,10 @@ function remove({ Key, ModifyIndex }) {
 
 /** @param {string} prefix */
 function removeFolder(prefix) {
-  return confirm(
-    `Delete the folder ${prefix}`,
-    `This deletes every key that begins with ${prefix}`,
-    "Delete",
-    async () => {
-      if (prefix.startsWith("/")) await transact("delete-tree", prefix);
-      else await send("DELETE", path`kv/${prefix}`, { query: { recurse: true } });
-      go("keys", { prefix: foldersAbove(prefix).join("") });
-    },
-  );
+  const object = { kind: "keys", name: prefix };
+  return askToDelete(`the folder ${prefix}`, object, "You cannot undo this.", async (accepted) => {
+    const query = { recurse: true, ...accepted };
+    await send("DELETE", path`kv/${prefix}`, { query }).catch(offerOverride("Delete anyway"));
+    go("keys", { prefix: foldersAbove(prefix).join("") });
+  });
 }

@@ -1,25 +1,32 @@
-/** One node: its addresses, instances and checks. */
+/** One node: its addresses, the services that it may run, and its instances and checks. */
 
 import { ApiError, get, path, unless } from "../lib/api.js";
+import { LIST_POLL_MS } from "../lib/catalog.js";
+import { announce, write } from "../lib/confirmations.js";
+import { dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
+import { field, lines } from "../lib/form.js";
 import { instanceBadge, watchSick } from "../lib/instances.js";
+import { may } from "../lib/rights.js";
 import { link } from "../lib/router.js";
 import { table } from "../lib/table.js";
-import { card, code, facts, firstTags, heading, health, tags } from "../lib/widgets.js";
+import { button, card, code, facts, firstTags, heading, health, tags } from "../lib/widgets.js";
 import { severity } from "./nodes.js";
 
 /** @import { Page } from "../lib/router.js" */
 /** @typedef {{Status: string, ServiceID: string}} Check */
+/** @typedef {{Node: string, Services: string[], ModifyIndex: number}} Machine */
 
 const SICK = 1.5; // the severity of failing calls: between a warning and a critical check
 
 /** @param {Page} page */
 export default async function node(page) {
   const name = page.param("name");
-  const [about, instances, checks] = [h("div"), instanceTable(), checkTable()];
+  const [about, allowed, instances, checks] = [h("div"), h("div"), instanceTable(), checkTable()];
   page.show(
     heading(name, { parent: link("nodes", {}, "Nodes") }),
     card(null, about),
+    allowed,
     card("Instances", instances.element),
     card("Checks", checks.element),
   );
@@ -48,6 +55,39 @@ export default async function node(page) {
       ]),
     );
   });
+  const [mayRead, mayWrite] = await Promise.all([may("operator", "", "read"), may("acl", "", "write")]);
+  if (!mayRead) return;
+  await page.poll(async () => {
+    /** @type {Machine[]} */
+    const machines = await get("operator/machines");
+    const machine = machines.find(({ Node }) => Node === name);
+    if (!machine) return redraw(allowed);
+    const action =
+      mayWrite &&
+      h(
+        "div",
+        {},
+        button("Change the list", () => edit(page, machine)),
+      );
+    const list = tags(machine.Services) ?? h("p", { class: "muted" }, "None. Each service needs a token.");
+    redraw(allowed, card("Services that it may run", list, action));
+  }, LIST_POLL_MS);
+}
+
+/** @type {(page: Page, machine: Machine) => Promise<boolean>} */
+function edit(page, { Node, Services, ModifyIndex: cas }) {
+  /** @type {import("../lib/form.js").Submit} */
+  const save = async (values, override) => {
+    const Add = lines(values.services);
+    const json = { Add, Remove: Services.filter((service) => !Add.includes(service)) };
+    const written = await write("PUT", path`operator/machine/${Node}`, { query: { cas, ...override }, json });
+    announce(`Saved the list of ${Node}`, written);
+    await page.refresh();
+  };
+  const hint =
+    "One on each line, and KIND/NAME for a gateway. The machine gets their identities without a token.";
+  const input = field("Services", "services", { value: Services.join("\n"), rows: 8, api: "Add", hint });
+  return dialog(`Services that ${Node} may run`, "Save", save, input);
 }
 
 /** @type {(a: {Status: string}, b: {Status: string}) => number} */

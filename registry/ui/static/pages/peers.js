@@ -1,6 +1,7 @@
 /** The peered clusters, and the gateways of this one. */
 
 import { get, path, send } from "../lib/api.js";
+import { askToDelete } from "../lib/changes.js";
 import { announce, write } from "../lib/confirmations.js";
 import { dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
@@ -153,16 +154,12 @@ function accept(page) {
 
 /** @type {(page: Page, name: string, cas: number) => Promise<boolean>} */
 function remove(page, name, cas) {
-  return dialog(
-    `Delete the peering ${name}`,
-    "Delete",
-    async (_values, override) => {
-      const sent = write("DELETE", path`peering/${name}`, { query: { cas, ...override } });
-      announce(`Deleted the peering ${name}`, await sent.catch(offerOverride("Delete anyway")));
-      await page.refresh();
-    },
-    h("p", {}, `All calls to and from ${name} fail. A new peering needs a new token.`),
-  );
+  const text = `All calls to and from ${name} fail. A new peering needs a new token.`;
+  return askToDelete(`the peering ${name}`, { kind: "peering", name }, text, async (accepted) => {
+    const query = { cas, ...accepted };
+    announce(`Deleted the peering ${name}`, await write("DELETE", path`peering/${name}`, { query }));
+    await page.refresh();
+  });
 }
 
 /** @param {() => object} answer The list that the table shows. */

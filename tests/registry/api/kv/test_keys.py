@@ -114,8 +114,7 @@ async def test_oversized_value_error_states_its_size(client: Client) -> None:
     status, _, body = await client.call("PUT", "/v1/kv/large", b"x" * (MIB_HALF + 1))
     assert (status, body.decode()) == (
         413,
-        "Request body(524289 bytes) too large, max size: 524288 bytes. See "
-        "https://developer.hashicorp.com/docs/agent/config/config-files#kv_max_value_size.",
+        "Request body(524289 bytes) too large, max size: 524288 bytes.",
     )
     assert (await client.call("GET", "/v1/kv/large"))[0] == 404
 

@@ -59,7 +59,7 @@ export const KINDS = {
       description(row),
       !row.AccessorID &&
         field("Lifetime", "ttl", {
-          api: "ExpirationTTL",
+          api: "ExpirationTTL ExpirationTime",
           hint: "From 1m to 24h, such as 8h. Without one, the token never expires.",
         }),
       await grantFields(row, ["Policies", "Roles"]),

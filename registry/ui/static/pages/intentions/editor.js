@@ -1,26 +1,24 @@
 /** The dialog for one intention. Before the user saves, it shows what the change would have done. */
 
 import { ApiError, get, unless } from "../../lib/api.js";
-import { ownerNotice } from "../../lib/changes.js";
+import { findingsNotice, ownerNotice } from "../../lib/changes.js";
 import { announce, write } from "../../lib/confirmations.js";
 import { dialog, inform } from "../../lib/dialog.js";
 import { h, redraw } from "../../lib/dom.js";
 import { field, valuesOf } from "../../lib/form.js";
 import { clock, messageOf, plural, withLocalTimes } from "../../lib/format.js";
 import { isPartial } from "../../lib/hidden.js";
-import { offerOverride } from "../../lib/refusals.js";
 import { may } from "../../lib/rights.js";
 import { code, facts, notice } from "../../lib/widgets.js";
 import { actionBadge, actionOf, decider, nameOf, ownerOf, pairName, sourceOf } from "./rules.js";
 
 /** @import { Values } from "../../lib/form.js" */
-/** @import { Override } from "../../lib/refusals.js" */
 /** @import { Page } from "../../lib/router.js" */
 /** @import { Intention, Listing } from "./rules.js" */
 /** @typedef {{source: string, destination: string}} Pair */
 /** @typedef {{Action: string, Permissions?: object[]}} Draft What the form begins with. */
 /** @typedef {{Source: string, Destination: string, Requests: number, Open?: number, Effect: string}} Effect */
-/** @typedef {{Summary: string, Since: string, WouldDeny: number, Warnings?: string[], Notes: string[], Edges: Effect[]}} Preview */
+/** @typedef {{Summary: string, Since: string, WouldDeny: number, Preview: {Findings: string[], ID: string}, Notes: string[], Edges: Effect[]}} Preview */
 
 const EXACT = "connect/intentions/exact";
 const SUMMARIES = "internal/ui/intention-summaries";
@@ -147,6 +145,7 @@ async function open(page, title, { old, draft, listing }, pairOf, introduction) 
     effect,
   );
   let lastQuestion = "";
+  let shown = "none";
 
   async function changed() {
     const values = valuesOf(/** @type {HTMLFormElement} */ (inputs.closest("form")));
@@ -157,25 +156,29 @@ async function open(page, title, { old, draft, listing }, pairOf, introduction) 
     redraw(owner, ownerNotice(ownerOf(listing, query.destination)));
     permissions.hidden = values.action !== "permissions";
     redraw(effect, notice("idle", "Looking at the last hour…"));
-    const shown = await preview(query).catch((error) => notice("warn", `No preview: ${messageOf(error)}`));
-    if (question === lastQuestion) redraw(effect, shown);
+    const [view, id = "none"] = await preview(query).catch((error) => [
+      notice("warn", `No preview: ${messageOf(error)}`),
+    ]);
+    if (question !== lastQuestion) return;
+    redraw(effect, view);
+    shown = String(id);
   }
 
   const saved = dialog(
     title,
     "Save",
-    (values, override) => save(pairOf(values), old, values, override),
+    (values, override) => save(pairOf(values), old, values, { shown, ...override }),
     inputs,
   );
   changed();
   if (await saved) await page.refresh();
 }
 
-/** @param {Pair & {action: string}} query */
+/** @type {(query: Pair & {action: string}) => Promise<[view: import("../../lib/dom.js").Child, id?: string]>} */
 async function preview(query) {
-  if (!query.source || !query.destination) return notice("idle", "Name both services to see a preview.");
+  if (!query.source || !query.destination) return [notice("idle", "Name both services to see a preview.")];
   if (query.action === "permissions")
-    return notice("idle", "No preview: the history keeps no paths or headers.");
+    return [notice("idle", "No preview: the history keeps no paths or headers.")];
   /** @type {Preview} */
   const impact = await get("mesh/intention-preview", query);
   const effects = impact.Edges.slice(0, EFFECTS_MAX).map((edge) => {
@@ -191,8 +194,8 @@ async function preview(query) {
   });
   const cuts = impact.Edges.some((edge) => edge.Open);
   const hidesCalls = isPartial(impact); // the summary leaves them out
-  return [
-    impact.Warnings?.map((text) => notice("warn", `Warning: ${text}.`)),
+  const view = [
+    findingsNotice(impact.Preview.Findings),
     notice(
       impact.WouldDeny || cuts || hidesCalls ? "warn" : "info",
       h("strong", {}, hidesCalls ? "This may change calls that are hidden from your token." : impact.Summary),
@@ -211,15 +214,16 @@ async function preview(query) {
       ),
     ),
   ];
+  return [view, impact.Preview.ID];
 }
 
 /**
  * @param {Pair} pair
  * @param {Intention | null} old
  * @param {Values} values
- * @param {Override} [override]
+ * @param {object} accepted
  */
-async function save(pair, old, { action, permissions, description }, override) {
+async function save(pair, old, { action, permissions, description }, accepted) {
   const name = pairName(pair.source, pair.destination);
   /** @type {(error: unknown) => never} */
   function explain(error) {
@@ -228,18 +232,16 @@ async function save(pair, old, { action, permissions, description }, override) {
       `The intention ${name} ${old ? "has changed meanwhile" : "exists already"}. Cancel, and open it again.`,
     );
   }
-  const query = { ...pair, ...override, cas: old?.ModifyIndex ?? 0 };
+  const query = { ...pair, ...accepted, cas: old?.ModifyIndex ?? 0 };
   if (action === "delete") {
-    const deleted = await write("DELETE", EXACT, { query }).catch(explain);
-    return announce(`Deleted ${name}`, deleted, old?.Action === "deny" ? "" : await remainingAccess(pair));
+    return announce(`Deleted ${name}`, await write("DELETE", EXACT, { query }).catch(explain));
   }
   const decision =
     action === "permissions" ? { Permissions: parsePermissions(permissions) } : { Action: action };
+  if (action === "permissions" && !decision.Permissions?.length)
+    throw new Error("Permissions: list at least one.");
   const json = { ...decision, Description: description, Meta: old?.Meta };
-  const written = await write("PUT", EXACT, { query, json })
-    .catch(explain)
-    .catch(offerOverride("Save anyway"));
-  announce(`Saved ${name}`, written, action === "deny" ? await remainingAccess(pair) : "");
+  announce(`Saved ${name}`, await write("PUT", EXACT, { query, json }).catch(explain));
 }
 
 /** @param {string} text */
@@ -249,15 +251,4 @@ function parsePermissions(text) {
   } catch (error) {
     throw new Error(`Permissions is not valid JSON: ${messageOf(error)}`, { cause: error });
   }
-}
-
-/**
- * @param {Pair} pair
- * @returns {Promise<string>} Who may still call, or "" if nobody may.
- */
-function remainingAccess(pair) {
-  return get("mesh/remaining-access", pair).then(
-    (answer) => answer.Text,
-    (error) => `other intentions may still allow these calls (${messageOf(error)})`,
-  );
 }
