@@ -158,8 +158,9 @@ def test_fault_injection_can_be_started_seen_in_graph_and_stopped(tab, shop, ent
 
     button(tab, "Start experiment").click()
     tab.get_by_label("Caller").fill("wep")
-    submit(tab, "Start")
-    expect(tab.locator("#toasts")).to_contain_text("no service wep is registered")
+    button(tab, "Start").click()
+    expect(tab.get_by_role("dialog").get_by_role("alert")).to_contain_text("no service wep is registered")
+    submit(tab, "Start anyway")
     rows = tab.locator("tbody tr")
     expect(rows).to_contain_text(["catalog-fault-2running", "catalog-faultended"])
     expect(rows.first).to_contain_text("no service wep is registered")

@@ -74,6 +74,8 @@ class ExperimentRequest:
     answers.Experiment,
     Rights("`service:write` on the service, and `service:read` on those in `StopIf`"),
     _NUMBERED,
+    review.ACCEPT,
+    review.SHOWN,
     WARNS,
     CONFLICT,
     review.reviewed,
@@ -91,6 +93,8 @@ async def start(call: Call, body: Annotated[Json, Schema("ExperimentRequest")]) 
     is_numbered = _NUMBERED.of(call.query)
     name = _free_name(state, request.name) if is_numbered else request.name
     row = _build_experiment(replace(request, name=name), now_ms, call.caller.accessor_id)
+    warnings = await start_warnings(call, row)
+    review.require_shown(call, warnings)
     running = (
         stored
         for stored in experiments.running_experiments(state, row.service)
@@ -101,7 +105,7 @@ async def start(call: Call, body: Annotated[Json, Schema("ExperimentRequest")]) 
     else:
         await call.parts.writer.propose(partial(experiments.start_experiment, row=row))
         review.add_effect(call, Effect())
-    return call.json(_render_experiment(row, []), warning_header(await start_warnings(call, row)))
+    return call.json(_render_experiment(row, []), warning_header(warnings))
 
 
 def _free_name(state: State, stem: str) -> str:

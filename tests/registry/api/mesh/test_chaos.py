@@ -68,6 +68,15 @@ async def test_caller_that_is_no_service_is_named_at_the_start_and_in_the_list(c
     ]
 
 
+async def test_experiment_with_an_unread_warning_starts_only_once_that_is_accepted(client: Client) -> None:
+    path = "/v1/mesh/chaos/experiment?shown=none"
+    status, headers, _ = await client.call("PUT", path, body())
+    assert (status, await client.get("/v1/mesh/chaos/experiments")) == (409, [])
+    accepted = f"{path}&accept={json.loads(headers['X-Weft-Facts'])['accept']}"
+    assert (await client.call("PUT", accepted, body(Service="users")))[0] == 409
+    assert (await client.call("PUT", accepted, body()))[0] == 200
+
+
 async def test_warning_does_not_tell_whether_a_hidden_caller_exists() -> None:
     async with running_registry(acl=AclSettings()) as client:
         management = await bootstrap(client)

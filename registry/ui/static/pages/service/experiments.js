@@ -4,6 +4,7 @@ import { get, path, send } from "../../lib/api.js";
 import { dialog } from "../../lib/dialog.js";
 import { h } from "../../lib/dom.js";
 import { field, lines } from "../../lib/form.js";
+import { offerOverride } from "../../lib/refusals.js";
 import { table } from "../../lib/table.js";
 import { badge, button, tags, time, toast } from "../../lib/widgets.js";
 import { settings } from "./settings.js";
@@ -23,9 +24,10 @@ export default async function experiments({ page, name, body, rights }) {
     await dialog(
       `Inject a fault into ${name}`,
       "Start",
-      (values) => {
-        const query = { numbered: !values.name.trim() };
-        return send("PUT", "mesh/chaos/experiment", { query, json: experimentOf(name, values) });
+      (values, override) => {
+        const query = { numbered: !values.name.trim(), shown: "none", ...override };
+        const json = experimentOf(name, values);
+        return send("PUT", "mesh/chaos/experiment", { query, json }).catch(offerOverride("Start anyway"));
       },
       fields(name),
     );
