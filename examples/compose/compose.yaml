@@ -11,6 +11,7 @@ services:
   api:
     image: python:3.14-slim
     command: python /srv/api.py 0.0.0.0
+    user: "1000"
     volumes: ["./api.py:/srv/api.py:ro"]
     networks: [frontend, backend]
     depends_on: [redis]

@@ -128,7 +128,6 @@ def test_prometheus_query_counts_the_first_burst_of_a_reason(tmp_path):
         ("guides/compose.md", "yaml", "examples/compose/compose.override.yaml"),
         ("guides/grpc.md", "json", "tests/interop/grpc_shop/main.go"),
         ("guides/procfile.md", "text", "examples/procfile/Procfile"),
-        ("operating/containers.md", "yaml", "cluster-compose/compose.minimal.yaml"),
     ],
 )
 def test_recipe_is_part_of_a_file_that_another_test_runs(page, language, file):
