@@ -223,6 +223,7 @@ def test_app_recovers_after_container_main_process_is_killed(shop, service):
 
 @pytest.mark.long
 def test_next_start_replaces_a_deleted_token(shop):
+    shop.compose("up -d")  # waits for the registry, which another test may just have killed
     old = shop.token("api")["AccessorID"]
     shop.compose(f"exec registry weft acl token delete {old} --revoke-credentials")
     shop.compose("up -d")
