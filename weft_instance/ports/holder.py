@@ -1,7 +1,7 @@
 """The process of `weft-ports.service`, which keeps the ports of all `weft-service@` units closed.
 
 Root says which those are, in a file for each instance's key. An instance's supervisor may only open its own
-ones, for permissive mode. It sends a datagram `[key, open ports or null]`, and gets its `Closure`.
+ones, for permissive mode. It sends a datagram `[key, open ports or null, gates]`, and gets its `Closure`.
 To have its own listeners guarded, it sends `[key, users]` with those sockets, and gets `Guarded`.
 """
 
@@ -15,14 +15,14 @@ import socket
 import struct
 import sys
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
 from weft.host import systemd
 from weft.kernel.errors import EnvironmentProblem
 
-from .firewall import Closure, Firewall
+from .firewall import Closure, Firewall, Gate
 from .user_rule import Guarded, UserRule
 
 UNIT = "weft-ports.service"
@@ -43,13 +43,13 @@ _SILENT = f"{UNIT} does not answer"
 _START = f"import sys; sys.path.append(sys.argv[1]); from {__name__} import main; main()"
 
 
-def ask(key: str, open_ports: Collection[int] | None = None) -> Closure:
+def ask(key: str, open_ports: Collection[int] | None = None, gates: Collection[Gate] = ()) -> Closure:
     """Has the holder read the instance's file again, and returns once the kernel obeys it.
 
-    Without `open_ports`, the last ones stay open. Without an answer, the result has no ports.
+    Without `open_ports`, the last ports and gates stay open. Without an answer, the result has no ports.
     """
     try:
-        ports, problem = _exchange([key, None if open_ports is None else sorted(open_ports)])
+        ports, problem = _exchange([key, None if open_ports is None else sorted(open_ports), sorted(gates)])
     except OSError:
         return Closure(problem=_SILENT)
     return Closure(frozenset(ports), problem)
@@ -86,6 +86,7 @@ class Holder:
         self._folder = folder
         self._ports = {file.name: read_ports(file) for file in folder.glob("[!.]*")}
         self._open: dict[str, frozenset[int]] = {}
+        self._gates: dict[str, frozenset[Gate]] = {}
         self._firewall: Firewall | None = None
         self._user_rule: UserRule | None = None
         self._problem = ""
@@ -93,13 +94,15 @@ class Holder:
             self._firewall = Firewall(FIREWALL)
             if closed := self._firewall.closed():  # by the last process, so the others are permissive
                 self._open = {key: ports - closed for key, ports in self._ports.items()}
+                gates = self._firewall.gates()
+                self._gates = {key: self._own_gates(key, gates) for key in self._ports}
 
     def load(self) -> None:
         """A port that two instances have is open only if both want that."""
         closed = (ports.difference(self._open.get(key, ())) for key, ports in self._ports.items())
         try:
             self._firewall = self._firewall or Firewall(FIREWALL)
-            self._firewall.close_only(frozenset().union(*closed))
+            self._firewall.close_only(frozenset().union(*closed), frozenset().union(*self._gates.values()))
             self._problem = ""
         except EnvironmentProblem as error:
             if str(error) != self._problem:
@@ -109,12 +112,12 @@ class Holder:
             self._own_user_rule().load()
 
     def answer(self, message: bytes, user_id: int, sockets: Sequence[socket.socket] = ()) -> bytes:
-        """Raises ValueError or TypeError for a message that is malformed, or not the sender's to send."""
-        key, numbers = json.loads(message)
+        """Raises ValueError, TypeError or OSError for a message that is malformed, or not the sender's."""
+        key, numbers, *gates = json.loads(message)
         if "/" in key or user_id not in _users_of(key):
             raise ValueError(key)
         return json.dumps(
-            self._admit_only(numbers, sockets) if sockets else self._open_only(key, numbers)
+            self._admit_only(numbers, sockets) if sockets else self._open_only(key, numbers, *gates)
         ).encode()
 
     def _admit_only(self, users: list[int], sockets: Sequence[socket.socket]) -> Guarded:
@@ -131,14 +134,20 @@ class Holder:
         self._user_rule = self._user_rule or UserRule(FIREWALL)
         return self._user_rule
 
-    def _open_only(self, key: str, open_ports: list[int] | None) -> tuple[list[int], str]:
-        before = self._ports.get(key), self._open.get(key)
+    def _open_only(
+        self, key: str, open_ports: list[int] | None, gates: Iterable[tuple[str, int]] = ()
+    ) -> tuple[list[int], str]:
+        before = self._ports.get(key), self._open.get(key), self._gates.get(key)
         self._ports[key] = read_ports(self._folder / key)
         if open_ports is not None:
+            self._gates[key] = self._own_gates(key, [Gate.of(str(host), port) for host, port in gates])
             self._open[key] = frozenset(open_ports)
-        if (self._ports[key], self._open.get(key)) != before:
+        if (self._ports[key], self._open.get(key), self._gates.get(key)) != before:
             self.load()
         return sorted(self._ports[key]), self._problem
+
+    def _own_gates(self, key: str, gates: Iterable[Gate]) -> frozenset[Gate]:
+        return frozenset(gate for gate in gates if gate.port in self._ports[key])
 
 
 def _users_of(key: str) -> set[int]:
@@ -177,7 +186,10 @@ def main() -> NoReturn:
 
 
 def _answer_next(server: socket.socket, holder: Holder) -> None:
-    with contextlib.suppress(OSError, ValueError, TypeError, RecursionError), contextlib.ExitStack() as stack:
+    with (
+        contextlib.suppress(OSError, ValueError, TypeError, OverflowError, RecursionError),
+        contextlib.ExitStack() as stack,
+    ):
         message, attached, _, address = server.recvmsg(MESSAGE_BYTES_MAX, _ATTACHED_BYTES)
         by_kind = {kind: data for _, kind, data in attached}
         descriptors = array.array("i", by_kind.get(socket.SCM_RIGHTS, b""))

@@ -18,7 +18,7 @@ from weft.kernel.errors import EnvironmentProblem
 from weft.protocol.readiness import PLAINTEXT_PORTS
 
 from ..ports import holder
-from ..ports.firewall import CLOSED_PREFIX, Closure, Firewall
+from ..ports.firewall import CLOSED_PREFIX, Closure, Firewall, Gate
 from ..ports.leftovers import clear_leftovers
 from ..ports.outside_calls import ports_in_use
 from .instance import Registration
@@ -27,7 +27,6 @@ from .upstream_guards import UpstreamGuards
 
 REFRESH_S = 5.0  # how soon a flushed table returns, or a change of the holder is noticed
 ID_CHARS_MAX = 200  # a table's name has at most 255
-_OPEN_FOR_SIDECAR = "the sidecar takes its plaintext calls, to apply a JWT requirement or an authoriser"
 
 log = structlog.get_logger(__name__)
 
@@ -62,7 +61,7 @@ class ClosedPorts:
         self._spared: frozenset[int] = frozenset()  # they were in use before this process, and stay open
         self._inherited: frozenset[int] = frozenset()  # an earlier process has closed them
         self._permissive: frozenset[int] | None = None  # None until the first configuration
-        self._behind_sidecar: frozenset[int] = frozenset()  # permissive, but only past the sidecar's guards
+        self._gates: frozenset[Gate] = frozenset()  # permissive, but only past the sidecar's guards
         self._applied: object = None
         self._applied_at = -math.inf
         self._closed: frozenset[int] = frozenset()
@@ -94,9 +93,11 @@ class ClosedPorts:
         """Returns once the rule fits this configuration, so that its confirmation covers the rule."""
         self._has_configuration = True
         has_guard = dict(self._permissive_in(snapshot))
-        self._permissive = frozenset(has_guard)
-        self._behind_sidecar = frozenset(filter(has_guard.get, has_guard))
-        self._spared -= self._permissive  # their callers are known, and strict mode ends them
+        self._permissive = frozenset(gate.port for gate in has_guard if not has_guard[gate])
+        self._gates = frozenset(filter(has_guard.get, has_guard))
+        self._spared -= {
+            gate.port for gate in has_guard
+        }  # their callers are known, and strict mode ends them
         await self._upstreams.apply()
         await self._apply(is_due=False)
 
@@ -109,15 +110,13 @@ class ClosedPorts:
         """Returns the application's `addresses` that other machines reach unasked, as far as is known."""
         if self._closure is None:
             return ()
-        guarded = self._closure.guarded - self._behind_sidecar
-        return tuple(address for address in addresses if port_of(address) not in guarded)
+        return tuple(address for address in addresses if port_of(address) not in self._closure.guarded)
 
     def obstacle_to(self, addresses: Sequence[str]) -> str:
         """Returns why one of these has stayed open although Weft has to close it, or ""."""
         if self._closure is None or self._closure.ports.isdisjoint(map(port_of, addresses)):
             return ""
-        is_behind_sidecar = not self._behind_sidecar.isdisjoint(map(port_of, addresses))
-        return self._closure.problem or (_OPEN_FOR_SIDECAR if is_behind_sidecar else "")
+        return self._closure.problem
 
     async def end(self, *, is_last: bool, has_application_ended: bool = False) -> None:
         """`is_last`: no supervisor follows. Even then the rule stays while it may guard an application."""
@@ -170,17 +169,17 @@ class ClosedPorts:
         open_ports = _listening_beyond_loopback(self._private - self._inherited)
         self._spared = open_ports if is_successor else ports_in_use(open_ports)
 
-    def _permissive_in(self, snapshot: Snapshot) -> Iterator[tuple[int, bool]]:
-        """Yields each open port, and whether it has a JWT requirement or an authoriser.
+    def _permissive_in(self, snapshot: Snapshot) -> Iterator[tuple[Gate, bool]]:
+        """Yields each plaintext address, and whether it has a JWT requirement or an authoriser.
 
-        Such a port opens only while the sidecar listens there.
+        Such a port opens only at that address, and only while the sidecar listens there.
         """
         for port in (snapshot.inbound, *snapshot.inbound.other_ports.values()):
             if port.plaintext is None:
                 continue
             has_guard = bool(port.admission.jwt or port.admission.ext_authz)
             if not has_guard or self._has_listener(port.plaintext.port):
-                yield port.plaintext.port, has_guard
+                yield Gate.of(port.plaintext.host, port.plaintext.port), has_guard
 
     def _has_listener(self, port: int) -> bool:
         rows = self._sidecar.readiness().get(PLAINTEXT_PORTS, ())
@@ -190,10 +189,10 @@ class ClosedPorts:
         async with self._changing:
             if not self._has_begun or self._has_ended or self._permissive is None:
                 return
-            wanted = self._private, self._permissive, self._is_dev
+            wanted = self._private, self._permissive, self._gates, self._is_dev
             if wanted == self._applied and not is_due:
                 return
-            self._closure = await asyncio.to_thread(self._load, self._private, self._permissive)
+            self._closure = await asyncio.to_thread(self._load, self._private, self._permissive, self._gates)
             self._applied = wanted
             self._applied_at = time.monotonic()
             closed = self._closure.guarded - self._permissive
@@ -201,15 +200,15 @@ class ClosedPorts:
                 log.info("ports closed to other machines", ports=sorted(closed))
                 self._closed = closed
 
-    def _load(self, private: frozenset[int], permissive: frozenset[int]) -> Closure:
+    def _load(self, private: frozenset[int], permissive: frozenset[int], gates: frozenset[Gate]) -> Closure:
         if self._unit_key:
-            return holder.ask(self._unit_key, permissive | {self._registration.instance.sidecar_port})
+            return holder.ask(self._unit_key, permissive | {self._registration.instance.sidecar_port}, gates)
         if self._is_dev and self._firewall is None:
             return Closure()
         of_others = _listening_beyond_loopback(private, self._foreign_listeners())
         ports = frozenset() if self._is_dev else private - self._spared - of_others
         try:
-            self._own_firewall().close_only(ports - permissive)
+            self._own_firewall().close_only(ports - permissive, gates)
         except EnvironmentProblem as error:
             return Closure(ports, str(error))
         return Closure(ports)

@@ -187,13 +187,22 @@ def test_unedited_frameworks_join_the_mesh(site):
     assert tables(vm) == []
 
 
-def test_application_cannot_listen_beside_the_sidecar_that_guards_its_plaintext_port(site):
+def test_plaintext_port_with_an_authoriser_opens_only_at_the_sidecars_address(site):
     site.vm.run("ip addr add fd00::1/64 dev eth0 nodad")
     guard = {"Protocol": "http", "ExtAuthz": {"Service": "policy", "Protocol": "http"}}
     site.put(Kind="service-defaults", Name="shop", MutualTLSMode="permissive", **guard)
-    both = f"sh -c '{SERVER} --bind fd00::1 9041 & exec {SERVER} --bind 127.0.0.1 9041'"
-    said = site.vm.run(f"weft run --service shop --port 9041 --drain-timeout 0 -- {both}", check=False)
-    assert "to apply a JWT requirement or an authoriser" in said.splitlines()[-1]
+    site.stranger.run("ip addr add fd00::2/64 dev eth0 nodad")
+    beside = "[fd00::1]:9041"
+    run = site.start(
+        "shop", f"run --service shop --port 9041 --drain-timeout 0 -- {SERVER} --bind 127.0.0.1 9041"
+    )
+    wait(lambda: site.outside(9041) in (403, 503), "the sidecar asks the authoriser, which is not there")
+    site.vm.start(f"{SERVER} --bind fd00::1 9041")
+    site.vm.start(f"{SERVER} --bind fd00::1 9042")
+    wait(lambda: status(site.vm, beside) == 200, "the second listener serves its own machine")
+    wait(lambda: status(site.stranger, "[fd00::1]:9042") == 200, "the stranger reaches other ports")
+    assert status(site.stranger, beside) == 0
+    site.stop("shop", run)
 
 
 def test_no_rule_outlasts_weft_run_for_another_program(site):

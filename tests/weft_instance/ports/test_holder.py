@@ -13,13 +13,16 @@ OTHER_USER = os.geteuid() + 1
 
 
 class Kernel:
-    ports = frozenset()
+    ports = openings = frozenset()
 
     def closed(self):
         return self.ports
 
-    def close_only(self, ports):
-        self.ports = ports
+    def gates(self):
+        return self.openings
+
+    def close_only(self, ports, gates):
+        self.ports, self.openings = ports, gates
 
 
 @pytest.fixture
@@ -50,6 +53,17 @@ def test_port_opens_only_if_all_its_instances_are_permissive_and_stays_so_after_
     (tmp_path / "web").unlink()
     assert ask(second, "web", None) == [[], ""]
     assert kernel.ports == {81}
+
+
+def test_gate_opens_one_address_of_an_own_port_and_stays_after_a_restart(kernel, tmp_path):
+    def send(*gates):
+        holder.Holder(tmp_path).answer(json.dumps(["blog", [], gates]).encode(), 0)
+
+    send(("FD00:0::1", 81), ("10.0.0.1", 80))
+    holder.Holder(tmp_path).load()
+    assert (kernel.ports, kernel.openings) == ({80, 81}, {("fd00::1", 81)})
+    with pytest.raises(OSError, match="illegal IP address"):
+        send(("10.0.0.1 accept", 81))
 
 
 @pytest.mark.parametrize(
