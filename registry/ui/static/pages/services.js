@@ -4,7 +4,7 @@ import { get } from "../lib/api.js";
 import { LIST_POLL_MS, listServices } from "../lib/catalog.js";
 import { h, redraw } from "../lib/dom.js";
 import { isPartial } from "../lib/hidden.js";
-import { during, present } from "../lib/moment.js";
+import { during, moment, present } from "../lib/moment.js";
 import { compare, table } from "../lib/table.js";
 import {
   FIGURES,
@@ -39,7 +39,7 @@ const COLUMNS = [
       return healthyTitle();
     },
     numeric: true,
-    value: (service) => service.Healthy,
+    value: (service) => (moment().at ? service.Passing : service.Healthy),
     cell: healthyInstances,
   },
   ...FIGURES,
