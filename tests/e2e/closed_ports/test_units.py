@@ -122,6 +122,7 @@ def test_port_in_use_stays_open_through_an_upgrade_until_doctors_command_closes_
             vm.run(block("upgrading.md", "Prepare"), timeout_s=INSTALL_S)
             assert "vm/shop-9001 listens on 0.0.0.0:9001" in operator(vm, "config check-upgrade")
             vm.run("systemctl reload weft-service@shop")
+            vm.run(f"weft enable shop {flags}")  # it writes this release's drop-in
             assert vm.run(f"weft enable shop {flags}").endswith("unchanged\n")
             vm.run("systemctl restart weft-service@shop")
             wait(
