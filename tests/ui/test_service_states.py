@@ -20,7 +20,7 @@ from tests.ui.browser import visit
 
 pytestmark = pytest.mark.long
 
-CALLS = 12
+CALL_GAP_S = 0.4
 SETTLE_S = 90
 BAD = ("down", "failing", "denied")
 
@@ -85,8 +85,8 @@ STATES = {
     "unproxied": State(Service.kill_sidecar, 0),
     "halved": State(Service.kill_sidecar, 1, instances=2),
     "maintained": State(lambda it: it.put(f"agent/service/maintenance/{it.name}-1?enable=true"), 0),
-    "erring": State(lambda it: setattr(it.apps[0], "status", 500), 0, shows_without_calls=False),
-    "denied": State(
+    "erring": State(lambda it: setattr(it.apps[0], "status", 500), None, shows_without_calls=False),
+    "barred": State(
         lambda it: it.put(
             "config", Kind="service-intentions", Name=it.name, Sources=[{"Name": "web", "Action": "deny"}]
         ),
@@ -140,18 +140,29 @@ class Views:
         return set(re.findall(r"[a-z]+", self.tab.locator(".findings").first.inner_text())) & STATES.keys()
 
     def in_status(self):
-        return set(re.findall(r"[a-z]+", self.weft("status"))) & STATES.keys()
+        return set(re.findall(r"[a-z]+", self.weft("status", "--format", "json"))) & STATES.keys()
 
 
-def successes(web, name):
-    def call(_):
-        with closing(http.client.HTTPConnection(web.to(name), timeout=30)) as connection:
-            connection.request("GET", "/")
-            with connection.getresponse() as response:
-                return response.status == 200
+@contextmanager
+def calling(web):
+    """Calls each service steadily. Yields, by service, whether its calls have succeeded."""
+    outcomes = {name: set() for name in STATES}
+    has_ended = threading.Event()
 
-    with ThreadPoolExecutor(CALLS) as threads:
-        return sum(threads.map(call, range(CALLS)))
+    def keep_calling(name):
+        while not has_ended.wait(CALL_GAP_S):
+            with closing(http.client.HTTPConnection(web.to(name), timeout=30)) as connection:
+                connection.request("GET", "/")
+                with connection.getresponse() as response:
+                    outcomes[name].add(response.status == 200)
+
+    with ThreadPoolExecutor(len(STATES)) as threads:
+        callers = threads.map(keep_calling, STATES)
+        try:
+            yield outcomes
+        finally:
+            has_ended.set()
+        list(callers)
 
 
 def disagreements(views, served, *, has_calls):
@@ -168,17 +179,16 @@ def disagreements(views, served, *, has_calls):
     down = {name for name in shown if not served[name]}
     for view, named in ("attention", views.needing_attention()), ("status", views.in_status()):
         # A deny that an operator has written is no problem, and nor is a maintenance that fails no call.
-        intended = {"denied"} if has_calls else {"maintained"}
+        intended = {"barred"} if has_calls else {"maintained"}
         missing = down - named - (intended if view == "status" else set())
         found += [f"{view} lacks {missing}"] * bool(missing) + [f"{view} blames well"] * ("well" in named)
     return found
 
 
-def assert_agreement(views, served, *, has_calls, meanwhile=lambda: None):
+def assert_agreement(views, served, *, has_calls):
     found = []
 
     def agrees():
-        meanwhile()
         found[:] = disagreements(views, served, has_calls=has_calls)
         return not found
 
@@ -201,11 +211,6 @@ def test_every_headline_agrees_with_what_a_client_gets(tab, tmp_path):
         served = {name: name in ("well", "warned", "halved") for name in STATES}
         assert_agreement(views, served, has_calls=False)
 
-        def call_all():
-            with ThreadPoolExecutor(len(STATES)) as threads:
-                counts = dict(
-                    zip(STATES, threads.map(lambda name: successes(web, name), STATES), strict=True)
-                )
-            assert counts == {name: CALLS * is_served for name, is_served in served.items()}
-
-        assert_agreement(views, served, has_calls=True, meanwhile=call_all)
+        with calling(web) as outcomes:
+            assert_agreement(views, served, has_calls=True)
+        assert outcomes == {name: {is_served} for name, is_served in served.items()}

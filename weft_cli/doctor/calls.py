@@ -48,7 +48,8 @@ def check_failing_services(
             where = f"failures begin at {row['Name']}" if origins else f"calls to {row['Name']} fail"
             parts = where, format_operation(row), format_failing_since(row, graph)
             text = f"{', '.join(filter(None, parts))}: {row['Why']}"
-            if names := [f"{instance['ID']} on {instance['Node']}" for instance in row["SickInstances"]]:
+            names = [f"{instance['ID']} on {instance['Node']}" for instance in row["SickInstances"]]
+            if names and row["Healthy"]:
                 text += f"; its other instances do better than {format_names(names)}"
             is_injected = 2 * row["Reasons"].get("fault", 0) > row["Errors"]
             report = problem if is_failing and not is_injected else note

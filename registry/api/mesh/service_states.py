@@ -15,6 +15,7 @@ from ...catalog.imported import read_qualified
 from ...catalog.tables.checks import CRITICAL, PASSING
 from ...catalog.tables.services import split_instance_key
 from ...measurements.flows import Callers, Flow, Pair, Steps, merge_figures
+from ...measurements.reasons import APP_UNREACHABLE
 from ...measurements.reporter import is_in_mesh
 from ...measurements.verdict import Health, explain_health, failure_level, was_denied
 from ...mesh.absence import has_failed
@@ -248,7 +249,16 @@ def _is_outside_mesh(view: TrafficView, name: str, entries: Sequence[ServiceEntr
 
 
 def _stand_out(instances: Sequence[Flow], avoided: Container[Pair]) -> list[Flow]:
-    """Returns the instances of one service that callers avoid, or that fail while the others do better."""
+    """Returns the instances of one service that callers avoid, that fail while the others do better, or
+    whose application is down."""
     troubled = [flow for flow in instances if failure_level(flow.figures) or flow[:2] in avoided]
     whole = merge_figures([flow.figures for flow in instances] if troubled else ())
-    return [flow for flow in troubled if flow[:2] in avoided or does_worse(flow.figures, whole)]
+    return [
+        flow for flow in troubled if flow[:2] in avoided or does_worse(flow.figures, whole) or _is_down(flow)
+    ]
+
+
+def _is_down(instance: Flow) -> bool:
+    """Without a health check, only its sidecar's failed connections show that."""
+    figures = instance.figures
+    return APP_UNREACHABLE in figures.reasons and figures.errors >= figures.requests

@@ -45,7 +45,9 @@ def test_ports_stay_closed_while_ufw_and_firewalld_start_reload_and_stop():
         wait(lambda: status(vm, "127.0.0.1:9101", as_user(WWW_DATA)) == 200, "it serves the mesh")
         assert not send_and_close(vm, 9101, 1003) and len(tables(vm)) == 4
         wait(lambda: status(stranger, f"{vm.address}:9002") == 200, "another program's port is open")
-        assert (status(stranger, f"{vm.address}:9003") == 0) == is_filtering
+        wait(
+            lambda: (status(stranger, f"{vm.address}:9003") == 0) == is_filtering, "the firewall has its say"
+        )
 
     with machine(install) as (vm, stranger):
         vm.run("systemctl disable --now firewalld")

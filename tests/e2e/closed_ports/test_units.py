@@ -57,7 +57,8 @@ def set_mode(vm, service, mode):
         {"Kind": "service-defaults", "Name": service, "MutualTLSMode": mode},
     ):
         vm.write("/root/entry.json", json.dumps(entry))
-        operator(vm, "config write entry.json")
+        if "--accept" in (said := operator(vm, "config write entry.json", check=mode == "strict")):
+            operator(vm, f"config write entry.json --accept {id_in(said)}")  # it was permissive once before
 
 
 @pytest.mark.peer("go", "npm", "mvn")
