@@ -144,6 +144,9 @@ ROUTES = _lines("""
     internal/ui/node-summaries
     internal/ui/node/node-1
     internal/ui/config-names
+    internal/ui/deletion?kind=service-defaults&name={callee}
+    operator/machines
+    mesh/unrouted/{callee}
     internal/ui/config-text/service-defaults/{callee}
     internal/ui/intention-summaries
     internal/ui/acl-deletion?accessor={accessor}

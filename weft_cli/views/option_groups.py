@@ -8,6 +8,7 @@ import click
 FIRST = "Options"
 TOPICS = {
     "Health checks": "--check-*",
+    "Judging a canary": "--max-error-rate --max-4xx-rate --max-p99 --no-compare --min-requests --patience",
     "Stopping": "--stop-signal --stop-timeout --drain-timeout --linger",
     "Mesh discovery": "--mesh-discovery --discovery-addr",
     "The application's metrics": "--metrics-path --metrics-port",

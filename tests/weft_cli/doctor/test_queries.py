@@ -276,7 +276,7 @@ def test_failing_calls_are_reported_where_they_begin(sound, capsys, state, reaso
     }
     calls = QUIET | WELL | calls
     origin = {"Name": "orders", "Origin": True, "FailingOperation": "path /pay", "Reasons": reasons}
-    origin["SickInstances"] = [{"ID": "orders-2", "Node": "vm2"}]
+    origin |= {"SickInstances": [{"ID": "orders-2", "Node": "vm2"}], "Healthy": 1}
     graph = {
         "Services": [calls | {"Name": "web"}, calls | origin],
         "Window": "30s",
