@@ -23,13 +23,14 @@ from typing import Any
 import grpc
 
 from registry.xds import names
-from registry.xds.contract import ADS, DELTA, ENVOY_VERSIONS, TOKEN_KEY
+from registry.xds.contract import ADS, DELTA, TOKEN_KEY
 from weft.api_client.client import ApiClient
 from weft.kernel.aio import run_until_first
 from weft.kernel.files import write_private
 from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
 from weft.pb.vendor.envoy.v3.core_pb2 import Node
 from weft.pb.vendor.envoy.v3.discovery_pb2 import DeltaDiscoveryRequest, DeltaDiscoveryResponse
+from weft.protocol.data_planes import ENVOY_VERSIONS
 
 from .processes import Child, end_on_signals
 from .procfs import cpu_s, rss_mb

@@ -19,11 +19,11 @@ from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Resources, Session, apply_delta, build_ack
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.protocol.data_planes import Plane
 from weft.protocol.features import XDS_FEATURES
 from weft.proxy_rules.usable import NOTHING, InvalidResource, ValidatedConfig, validate_config
 
 from ..errors import Conflict
-from ..xds.planes import Plane
 from .credentials import CredentialStore
 from .peer_prober import PeerProber
 from .protocol import version_of

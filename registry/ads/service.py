@@ -15,6 +15,7 @@ from weft.kernel.aio import Tasks, run_until_first
 from weft.kernel.errors import WeftError
 from weft.pb.mesh.v1.mesh_pb2 import Open
 from weft.pb.vendor.envoy.v3.load_stats_pb2 import LoadStatsRequest, LoadStatsResponse
+from weft.protocol.data_planes import Plane
 from weft.protocol.ports import with_port
 
 from ..acl.access import Access
@@ -32,7 +33,7 @@ from ..push.session import ProtocolViolation
 from ..rpc.respond import to_grpc_status
 from ..xds.contract import DENIAL_REMEDY, PROXY_KEY, TOKEN_KEY
 from ..xds.names import APP_CLUSTERS
-from ..xds.planes import Plane, detect_plane
+from ..xds.planes import detect_plane
 from . import wire
 from .closing import closing_response
 from .credentials import CredentialStore

@@ -9,11 +9,11 @@ import structlog
 from weft.kernel.aio import run_until_first
 from weft.kernel.clock import Clock
 from weft.kernel.errors import Unavailable
+from weft.protocol.data_planes import REFUSAL_REMEDY
 from weft.protocol.ports import without_port
 
 from ..xds import fallback
 from ..xds.compile import Compiled, compile_xds
-from ..xds.contract import REFUSAL_REMEDY
 from ..xds.names import LISTENER, PUBLIC_LISTENER, ROUTE, SECRET, caller_leaf_secret
 from . import wire
 from .feed import Client, Config, Feed

@@ -6,9 +6,10 @@ from google.protobuf.any_pb2 import Any as Packed
 
 from weft.pb.vendor.envoy.v3 import discovery_pb2 as pb
 from weft.pb.vendor.envoy.v3.core_pb2 import Node
+from weft.protocol.data_planes import Plane
 
 from ..xds.contract import CERTIFICATE_WRITER, UnsupportedClient, check_envoy
-from ..xds.planes import Plane, detect_plane
+from ..xds.planes import detect_plane
 from .protocol import Request, Response, version_of
 
 VERSION_CHARS_MAX = 64  # limits the client's software version, which is reported to the servers

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from weft.answers import config as answers
 from weft.kernel.durations import format_duration
 from weft.pb.mesh.v1.mesh_pb2 import Resource
+from weft.protocol.data_planes import Gap, Plane
 
 from ..catalog.state import State
 from ..catalog.tables.changes import Revision
@@ -30,13 +31,13 @@ from ..discovery_chain.validate import ROUTING
 from ..measurements.flows import Flow, Steps, Traffic, merge_figures
 from ..mesh.dead_ends import DeadEnd, RouteCheck
 from ..mesh.gateways.ingress_status import conditions
-from ..xds.context import Gap
-from ..xds.names import SERVER_LISTENER_PREFIX
-from ..xds.planes import Plane
 from .effects import changed_effects
 from .ignored import ignored_settings
 from .plan import Plan
 from .scope import Scope
+
+type FindGaps = Callable[[Mapping[str, Resource], Plane, int], tuple[Gap, ...]]
+"""Returns what a data plane does not carry out of a proxy's resources, at a time in Unix milliseconds."""
 
 
 class PlanWarning(NamedTuple):
@@ -206,24 +207,26 @@ def new_dead_ends(plan: Plan, scope: Scope, default_allow: bool) -> Steps[list[D
 
 
 def new_unsupported_settings(
-    states: tuple[State, State], view: Callable[[State], Mapping[str, Resource]], plane: Plane
+    states: tuple[State, State],
+    view: Callable[[State], Mapping[str, Resource]],
+    plane: Plane,
+    find_gaps: FindGaps,
 ) -> Steps[list[str]]:
     """Returns the new settings that a data plane does not carry out. `view` compiles one proxy."""
-    old, new = yield from gaps_in(states, view, plane)
+    old, new = yield from gaps_in(states, view, plane, find_gaps)
     return [str(gap) for gap in new if gap not in old]
 
 
 def gaps_in(
-    states: tuple[State, State], view: Callable[[State], Mapping[str, Resource]], plane: Plane
+    states: tuple[State, State],
+    view: Callable[[State], Mapping[str, Resource]],
+    plane: Plane,
+    find_gaps: FindGaps,
 ) -> Steps[list[tuple[Gap, ...]]]:
-    from ..xds.compile import compile_xds  # a server loads Envoy's messages only if it has such a proxy
-
     gaps = []
     for state in states:
         resources = view(state)
-        server = f"{SERVER_LISTENER_PREFIX}0.0.0.0:{resources['proxy'].proxy.public_port}"
         yield
-        compiled = compile_xds(resources.values(), plane, now_unix_ms=state.time_ms, listeners=[server])
-        gaps.append(compiled.gaps)
+        gaps.append(find_gaps(resources, plane, state.time_ms))
         yield
     return gaps

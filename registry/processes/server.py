@@ -103,6 +103,7 @@ from ..rpc.registration import Registration
 from ..rpc.server import GrpcServer
 from ..rpc.servers import Servers
 from ..ui.prometheus import Prometheus
+from ..xds.gaps import find_xds_gaps
 from .agents_port import AgentsPort, AgentsPortDependencies
 from .data_keys import Keys, load_keys, load_server_tls
 from .leader_loop import LeaderLoop, enable_virtual_addresses
@@ -523,6 +524,7 @@ class Registry:
             key_sets=KeySets(monotonic),
             provider_checks=ProviderChecks(self.tasks),
             oidc=OidcProviders(monotonic, self.tasks),
+            find_xds_gaps=find_xds_gaps,
             members=self._members,
             authenticator=self.authenticator,
             to_leader=to_leader,

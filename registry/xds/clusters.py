@@ -15,6 +15,7 @@ from weft.pb.vendor.envoy.v3.cluster_pb2 import (
     OutlierDetection,
 )
 from weft.pb.vendor.envoy.v3.endpoint_pb2 import ClusterLoadAssignment, Endpoint
+from weft.protocol.data_planes import Plane
 from weft.protocol.ports import with_port
 from weft.proxy_rules.inbound import KEEP_ALIVE_MS_DEFAULT
 from weft.proxy_rules.targets import EJECTION_FAILURES, EJECTION_OFF, PENDING_DEFAULT, RING_POINTS_MAX
@@ -34,7 +35,6 @@ from .endpoints import (
 )
 from .messages import ADS, NO_TIMEOUT, address, duration, extension, pack_any, uint
 from .names import APP_CLUSTER, APP_HTTP2_CLUSTER, APP_LOGIN_CLUSTER
-from .planes import Plane
 
 CONNECTION_MS_MAX = 30 * 60_000  # limits a connection's age, since only the handshake checks certificates
 HEADERS_MAX = 2048  # per message; Envoy's default is 100, but Weft's sidecar limits only their size

@@ -4,15 +4,15 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.protocol.data_planes import Gap, Plane
 from weft.proxy_rules.ports import limits_requests
 
 from ..config_entries.mesh_wide import LEAF_AGE_MAX_S
 from .clusters import target_resources
-from .context import Context, Gap
+from .context import Context
 from .envoy import envoy_resources
 from .messages import pack_any
 from .names import CLUSTER, ENDPOINTS, EXTENSION, LEAF_SECRET, LISTENER, ROUTE
-from .planes import Plane
 from .proxyless import grpc_resources
 from .staging import STAGE_MS, Resources, interim_resources
 

@@ -2,28 +2,16 @@
 
 from collections.abc import Iterable
 from copy import copy
-from typing import NamedTuple
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.protocol.data_planes import Gap, Plane
 from weft.proxy_rules.ports import intentions_for_port, proxy_for_port
 
-from .planes import Plane, UnsupportedProxy
+from .planes import UnsupportedProxy
 
 _GATEWAYS = ("mesh_gateway", "terminating_gateway", "ingress")
 
 _LIMITS = "LocalRequestTimeoutMs", "MaxInboundConnections", "MaxInboundRequests", "RateLimits"
-
-
-class Gap(NamedTuple):
-    """A setting that the data plane does not carry out as Weft's sidecar does."""
-
-    subject: str
-    text: str
-    denies: bool = False  # true if the data plane refuses calls that Weft's sidecar allows
-    limits: tuple[str, ...] = ()  # the limits on calls to the service that the data plane runs without
-
-    def __str__(self) -> str:
-        return f"{self.subject}: {self.text}"
 
 
 class Context:

@@ -3,6 +3,7 @@
 import re
 
 from weft.kernel.errors import UsageError
+from weft.protocol.data_planes import ENVOY_VERSIONS
 
 DEFAULT_PORT = 15010  # customary for plaintext xDS; Weft uses Consul's port 8502 for gRPC over TLS
 STREAMS_MAX = 8192  # an Envoy opens two streams, and a gRPC client opens one per target
@@ -26,10 +27,7 @@ PROXY_KEY = "x-weft-proxy-id"  # gRPC metadata that overrides node.id; an instan
 CERTIFICATE_WRITER = "weft connect grpc"  # the user agent that asks only for secrets
 OWN_ROOTS_SECRET = "own-roots"
 
-REFUSAL_REMEDY = "change the registration or config entry, or remove the cause and restart the client"
 DENIAL_REMEDY = "specify a token from `weft acl token create --service-identity SERVICE` with --token-file"
-
-ENVOY_VERSIONS = ("1.40.0", "1.39.3", "1.38.3", "1.37.0")  # newest first, as Nomad expects
 
 
 class UnsupportedClient(UsageError):

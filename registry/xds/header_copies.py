@@ -14,11 +14,11 @@ from weft.pb.vendor.envoy.v3 import mutation_rules_pb2
 from weft.pb.vendor.envoy.v3.header_mutation_pb2 import HeaderMutation, HeaderMutationPerRoute, Mutations
 from weft.pb.vendor.envoy.v3.header_to_metadata_pb2 import Config
 from weft.pb.vendor.envoy.v3.matcher_pb2 import RegexMatchAndSubstitute, RegexMatcher
+from weft.protocol.data_planes import Plane
 from weft.proxy_rules.paths import PARAMETERS
 
 from .matching import path_matcher
 from .messages import header_option, http_filter
-from .planes import Plane
 
 CALLER = "x-weft-peer-uri"
 SERIAL = "x-weft-peer-serial"

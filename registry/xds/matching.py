@@ -10,9 +10,8 @@ from urllib.parse import quote, unquote
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3.matcher_pb2 import RegexMatcher, StringMatcher
 from weft.pb.vendor.envoy.v3.route_pb2 import HeaderMatcher
+from weft.protocol.data_planes import Plane
 from weft.proxy_rules.paths import SLASH, encode_path
-
-from .planes import Plane
 
 _SPECIAL = re.compile(r"[\\.+*?()|\[\]{}^$]")
 _NOT_PORTABLE = re.compile(r"\\[CQ]")  # Go and Java lack \C, and Node escapes the text after \Q

@@ -1,22 +1,11 @@
-"""The data planes that speak xDS. This module loads none of Envoy's messages."""
-
-from enum import Enum
+"""Tells which data plane an xDS client is. This module loads none of Envoy's messages."""
 
 from weft.kernel.errors import UsageError
+from weft.protocol.data_planes import Plane
 
 
 class UnsupportedProxy(UsageError):
     """Expected. The proxy is a gateway, which only Weft itself can run, not an xDS client."""
-
-
-class Plane(Enum):
-    """An implementation of xDS."""
-
-    ENVOY = "envoy"
-    GRPC_CORE = "grpc-core"  # Python, C++, Ruby and PHP
-    GRPC_GO = "grpc-go"
-    GRPC_JAVA = "grpc-java"
-    GRPC_NODE = "grpc-node"
 
 
 _USER_AGENTS = {

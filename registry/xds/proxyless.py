@@ -10,6 +10,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3 import core_pb2
 from weft.pb.vendor.envoy.v3.listener_pb2 import ApiListener, FilterChain, Listener
 from weft.pb.vendor.envoy.v3.route_pb2 import NonForwardingAction, Route, RouteConfiguration
+from weft.protocol.data_planes import Plane
 from weft.protocol.ports import without_port
 
 from . import tls
@@ -24,7 +25,6 @@ from .messages import (
     route_configuration,
 )
 from .names import PUBLIC_LISTENER, SERVER_LISTENER_PREFIX
-from .planes import Plane
 from .routes import routes_name, upstream_routes
 
 _SERVER = re.compile(re.escape(SERVER_LISTENER_PREFIX) + r"\[?(?P<host>[^\[\]]+)\]?:(?P<port>[0-9]{1,5})")

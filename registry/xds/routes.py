@@ -16,6 +16,7 @@ from weft.pb.vendor.envoy.v3.route_pb2 import (
     RouteMatch,
     WeightedCluster,
 )
+from weft.protocol.data_planes import Plane
 
 from ..mesh.routes import BUDGET
 from .context import Context
@@ -39,7 +40,6 @@ from .messages import (
     route_configuration,
     uint,
 )
-from .planes import Plane
 
 GRPC_ATTEMPTS_MAX = 5  # gRFC A6
 # Added to each time-out for gRPC's C core, which ends time-outs one to two seconds early. Otherwise a short

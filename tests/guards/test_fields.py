@@ -14,12 +14,12 @@ from registry.config_entries.kinds import KINDS, encode_entry
 from registry.mesh.compile import ProxyCompiler, Settings
 from registry.xds.compile import compile_xds
 from registry.xds.names import SERVER_LISTENER_PREFIX
-from registry.xds.planes import Plane
 from sidecar.policy.compile import compile_snapshot
 from tests.guards.samples import LISTENER, OBJECTS, ORDERS, SUBSETS, TLS, leaves, pairs
 from tests.registry.mesh.cluster_catalogs import UPSTREAMS, joined
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
 from tests.support.control_plane.catalog import check, proxy, service, stamp
+from weft.protocol.data_planes import Plane
 from weft.protocol.features import SIDECAR_FEATURES, XDS_FEATURES
 
 pytestmark = pytest.mark.system

@@ -17,12 +17,12 @@ from registry.changes.access.finding import Level
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.mesh.compile import ProxyCompiler, Settings
 from registry.rollouts.watch.undo import undo_plan
+from sidecar.explain.decisions import explain_inbound
 from sidecar.h2.fields import request_head
 from sidecar.policy.admit import admit_request
 from sidecar.policy.authorize import Authorizer
 from sidecar.policy.compile import compile_snapshot
 from sidecar.policy.decisions import RequestValues
-from sidecar.policy.explain import explain_inbound
 from sidecar.policy.ext_authz import make_allowed
 from sidecar.policy.forwarded import Client
 from sidecar.policy.ingress_routing import IngressRouter

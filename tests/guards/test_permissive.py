@@ -12,7 +12,6 @@ from h2.events import ResponseReceived
 from registry.catalog.tables.changes import HISTORY_HEAD
 from registry.mesh.compile import ProxyCompiler, Settings
 from registry.xds.compile import compile_xds
-from registry.xds.planes import Plane
 from sidecar.h2 import frames
 from sidecar.h2.errors import ErrorCode
 from sidecar.policy.compile import compile_snapshot
@@ -26,6 +25,7 @@ from tests.support.data_plane.ingress import definition
 from tests.support.refusals import id_in
 from tests.support.waiting import until
 from tests.traffic.traffic_mesh import App, TrafficMesh
+from weft.protocol.data_planes import Plane
 from weft.protocol.features import SIDECAR_FEATURES, XDS_FEATURES
 
 ADDRESS = "127.0.0.2"

@@ -86,6 +86,7 @@ SANS_IO = (
     "weft.proxy_rules",
     "weft_instance.redirect.rules",
     "sidecar.policy",
+    "sidecar.explain",
     "sidecar.h2",
     "sidecar.http1",
     "ca.authority",

@@ -14,6 +14,25 @@ LAYERS = {
 """Each root with its packages, from the top down."""
 SHIM = "weft.cli"
 
+EXTRAS = {
+    "migration": (
+        *("weft_cli.migrate", "weft_cli.translators"),
+        *("weft_cli.commands.migrate", "weft_cli.commands.migrate_bridge"),
+    ),
+    "doctor": ("weft_cli.doctor", *(f"weft_cli.commands.{it}" for it in ("doctor", "status", "debug"))),
+    "etcd": ("registry.replica.etcd",),
+    "xDS": (
+        *("registry.xds", "registry.ads", "weft_cli.options.connect"),
+        *(f"weft_cli.commands.{it}" for it in ("connect", "connect_envoy", "connect_grpc")),
+    ),
+    "explain": ("sidecar.explain", "registry.api.mesh.explain", "weft_cli.commands.explain"),
+}
+"""The modules of each extra. `weft_cli/program.py` finds their commands by name."""
+COMPOSITION_ROOTS = (
+    *(f"registry.processes.{it}" for it in ("server", "agent", "log_engine")),
+    "registry.api.mesh.routes",
+)
+
 IO = (
     *("aiohttp", "asyncio", "grpc", "http", "os", "random", "secrets", "select", "selectors", "signal"),
     *("socket", "ssl", "subprocess", "tempfile", "threading", "time", "urllib.request", "uuid", "uvloop"),
@@ -54,11 +73,26 @@ def test_no_module_imports_from_higher_layer() -> None:
     assert not wrong, "\n".join(wrong)
 
 
+def test_only_composition_roots_import_an_extra() -> None:
+    wrong = [
+        f"{source.at(it)}: {it.module} belongs to {extra}; move the shared part out of it"
+        for extra, modules in EXTRAS.items()
+        for root in ROOTS
+        for source, it in imports(root, *modules)
+        if not inside(source.name, *modules, *COMPOSITION_ROOTS)
+    ]
+    assert not wrong, "\n".join(wrong)
+
+
+def test_listed_extras_exist() -> None:
+    assert {module for modules in EXTRAS.values() for module in modules} <= {*BY_NAME}
+
+
 def test_registry_imports_sidecar_only_for_explain() -> None:
     assert not imports("sidecar", "ca")
     for source, it in imports("registry", "sidecar"):
         assert source.name == "registry.api.mesh.explain", source.at(it)
-        assert it.lazy and inside(it.module, "sidecar.policy"), source.at(it)
+        assert it.lazy and inside(it.module, "sidecar.explain"), source.at(it)
 
 
 def test_cli_imports_server_and_proxy_code_lazily() -> None:

@@ -13,7 +13,7 @@ from weft.kernel.escape import printable
 from weft.kernel.timestamps import rfc3339
 
 from ..client.api_options import lazy_api_options
-from ..doctor.finding import format_names
+from ..client.wording import format_names
 from ..views.output import say, show_result, takes_format
 from ..views.progress import working
 from . import snapshot

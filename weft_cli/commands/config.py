@@ -10,8 +10,8 @@ from weft.kernel.errors import ConfigError, UsageError
 
 from ..client import writes
 from ..client.api_options import api_options
+from ..client.dead_ends import warn_of_dead_ends
 from ..client.enforcement import enforced_option
-from ..doctor.dead_ends import warn_of_dead_ends
 from ..folders.files import entry_key
 from ..options.aliases import flag_alias
 from ..options.basic import input_label, read_text_or_stdin

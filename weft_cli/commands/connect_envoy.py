@@ -228,7 +228,8 @@ def _envoy_version(program: str) -> str:
 
 
 def _check_version(version: str) -> None:
-    from registry.xds.contract import ENVOY_VERSIONS, check_envoy, is_untested
+    from registry.xds.contract import check_envoy, is_untested
+    from weft.protocol.data_planes import ENVOY_VERSIONS
 
     check_envoy(version)
     if is_untested(version):

@@ -12,13 +12,13 @@ from weft.api_client.client import ApiClient, ApiError
 
 from ..client import name_completion
 from ..client.api_options import api_options
-from ..doctor.checks import check_unreachable
+from ..client.wording import describe_unreachable
 from ..options.basic import parse_pair
 from ..views.output import say, show_json, takes_format
 
 if TYPE_CHECKING:
-    from sidecar.policy.explain_document import Observations
-    from sidecar.policy.explain_request import ProxyView
+    from sidecar.explain.document import Observations
+    from sidecar.explain.request import ProxyView
 
 GRPC_FIELDS = (("content-type", "application/grpc"), ("te", "trailers"))
 
@@ -86,8 +86,8 @@ def command(
 
       weft explain web orders --path /v2/items --header x-beta=1
     """
-    from sidecar.policy.explain_request import Explainer, Request
-    from sidecar.policy.explain_tree import render_tree
+    from sidecar.explain.request import Explainer, Request
+    from sidecar.explain.tree import render_tree
 
     fields = [
         parse_pair(re.sub(r"^([\w-]+): *", r"\1=", header), "--header") for header in headers
@@ -107,9 +107,7 @@ def command(
     if form == "json":
         show_json(document)
     else:
-        say(
-            *render_tree(document), *(f"warning: {finding.text}" for finding in check_unreachable(failed, ()))
-        )
+        say(*render_tree(document), *(f"warning: {describe_unreachable(row)}" for row in failed))
 
 
 def _fetch_proxy_view(api: ApiClient, service: str, instance: str) -> ProxyView:
@@ -117,7 +115,7 @@ def _fetch_proxy_view(api: ApiClient, service: str, instance: str) -> ProxyView:
     or the sidecar's own error if a sidecar would refuse the configuration."""
     from google.protobuf.json_format import ParseDict, ParseError
 
-    from sidecar.policy.explain_request import ProxyView, Unexplained
+    from sidecar.explain.request import ProxyView, Unexplained
     from weft.pb.mesh.v1 import mesh_pb2
 
     query = {"instance": instance} if instance else {}
@@ -149,7 +147,7 @@ def _unsupported_settings(api: ApiClient, services: set[str]) -> dict[str, list[
 
 
 def _observe(api: ApiClient, source: str, service: str) -> Observations:
-    from sidecar.policy.explain_document import Observed
+    from sidecar.explain.document import Observed
 
     try:
         traffic: ServiceTraffic = api.get(f"/v1/mesh/service/{service}", source=source)

@@ -20,8 +20,8 @@ from ..client.conditional import if_unchanged, repeat_if_changed
 from ..client.enforcement import enforced_option
 from ..client.rows import intention_source
 from ..client.suggestions import warn_unknown_group, warn_unknown_services
+from ..client.wording import describe_audit_mode
 from ..client.writes import repeat, show_write, was_deleted, write
-from ..doctor.checks import check_audit_mode
 from ..options.aliases import command_alias
 from ..options.basic import description_option
 from ..options.changes import accept_option, note_option, note_query
@@ -296,8 +296,8 @@ def list_all(api: ApiClient, form: str) -> None:
     rows: list[Intention] = api.get("/v1/connect/intentions")
     show(form, rows, _COLUMNS, [_table_row(row) for row in rows], "no intentions")
     with contextlib.suppress(ApiError):  # the token may have no right to read the kind
-        for finding in check_audit_mode(api.get("/v1/config/default-intention")):
-            say(f"note: {finding.text}", err=True)
+        if text := describe_audit_mode(api.get("/v1/config/default-intention")):
+            say(f"note: {text}", err=True)
 
 
 @command.command()

@@ -12,9 +12,9 @@ from weft.kernel.errors import ConfigError, EnvironmentProblem
 from weft.kernel.files import read_secret
 from weft.protocol.node_names import to_node_name
 
-from ..doctor.remedies import DATA_DIR, SERVER_STATE, SERVERS_JOIN
 from ..options.servers import parse_server_address
 from ..units import systemd
+from ..units.server_paths import DATA_DIR, SERVER_STATE, SERVERS_JOIN
 from ..units.settings_files import with_keys
 from ..units.state import state_of
 from ..views.output import report, say

@@ -4,6 +4,7 @@ import click
 
 from weft.answers.traffic import Proxies, ProxyStatus
 from weft.api_client.client import ApiClient
+from weft.protocol.data_planes import REFUSAL_REMEDY
 from weft.protocol.releases import is_too_old
 
 from ..client import name_completion
@@ -72,8 +73,6 @@ def _version(row: ProxyStatus) -> str:
 
 
 def _show_problems(row: ProxyStatus) -> None:
-    from registry.xds.contract import REFUSAL_REMEDY
-
     if _is_xds(row) and row["Refused"] and not is_too_old(row["Version"]):
         say(f"{row['Instance']} has refused a resource: {REFUSAL_REMEDY}")
     for gap in row["Gaps"]:

@@ -18,7 +18,6 @@ from weft.protocol.transparent import LISTENER_PORT
 from weft.telemetry import logs
 from weft_instance.redirect import controller, machine, nft, rules
 
-from ..doctor.redirects import name_problems, redirect_states
 from ..options.basic import parse_unit_name
 from ..options.redirect import (
     build_redirect,
@@ -30,6 +29,7 @@ from ..options.redirect import (
 )
 from ..units import redirects
 from ..units import systemd as systemd_units
+from ..units.redirects import name_problems, redirect_states
 from ..views.output import report, say, show, takes_format
 from . import redirect_names
 

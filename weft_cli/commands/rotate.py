@@ -18,8 +18,8 @@ from weft.kernel.presence import exists
 
 from ..client.api_options import api_options
 from ..client.holdings import Holder, fetch_holdings
+from ..client.wording import format_names
 from ..client.writes import show_write
-from ..doctor.finding import format_names
 from ..options.changes import accept_option
 from ..views.output import say, show_result, takes_format
 from ..views.progress import working

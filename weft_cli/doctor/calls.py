@@ -7,9 +7,10 @@ from shlex import quote
 from weft.answers.config import Change
 from weft.answers.traffic import CanaryEntry, Graph
 
+from ..client.wording import format_names
 from ..views.automatic_steps import is_stuck, stuck_changes
 from ..views.figures import failure_rate, format_failing_since, format_operation, unusual_waits
-from .finding import Finding, format_names, note, problem
+from .finding import Finding, note, problem
 from .remedies import Remedies
 
 # A person may decide to keep a stuck change, which leaves no trace. A watch lasts for up to one hour.

@@ -15,6 +15,7 @@ from weft.api_client.client import ApiClient, ApiError
 from weft.api_client.dev_mesh import is_dev_mesh
 from weft.kernel.addresses import host_of, is_loopback, join_host_port, port_of
 from weft.kernel.clock import utc_now
+from weft.kernel.deadline import lookup_hangs
 from weft.kernel.errors import Unavailable, WeftError
 from weft.protocol.machines import LOCAL_PREFIX
 from weft.protocol.node_names import to_node_name
@@ -22,16 +23,16 @@ from weft_instance.supervisor.core import IN_SERVICE, UNROUTED
 
 from ..client.permissions import ACLS_OFF, is_management_token
 from ..client.services_token import is_services_token
+from ..units.server_paths import DATA_DIR
 from ..units.state import UnitState
 from . import checks, cluster, instances, queries, troubles, units
 from .cluster import Reachability, Server
-from .deadline import lookup_hangs
 from .finding import Finding, has_problem, is_consequence, limit_findings, problem, unchecked
 from .local_proxies import probe_local_proxies, with_recent_failures
 from .machine import Machine, is_local_address, token_file, with_own_process
 from .own_process import find_own_process
 from .queries import FORBIDDEN, QUERY_TIMEOUT_S, QueryClient
-from .remedies import AGENT, DATA_DIR, SERVER, Remedies
+from .remedies import AGENT, SERVER, Remedies
 from .servers import is_listening, probe_servers
 from .troubles import Report
 

@@ -5,7 +5,8 @@ from datetime import datetime
 
 from weft.answers.config import AcmeEntry, SiteCertificate
 
-from .finding import Finding, format_names, note, problem
+from ..client.wording import format_names
+from .finding import Finding, note, problem
 from .remedies import Remedies
 
 PATH = "/v1/config/acme-certificate"

@@ -19,9 +19,10 @@ from weft.protocol.releases import is_too_old, too_old
 from weft_instance.supervisor import exposure
 
 from ..client.rows import intention_source
+from ..client.wording import describe_audit_mode, describe_unreachable, format_names
 from ..views.failing_checks import format_check, is_maintenance
 from .cluster import format_span
-from .finding import Finding, Step, format_names, limit_findings, note, problem
+from .finding import Finding, Step, limit_findings, note, problem
 from .remedies import BACKUP_KEYS, BACKUPS, Remedies, run_doctor_on
 
 if TYPE_CHECKING:
@@ -261,11 +262,7 @@ def check_unreachable(rows: Iterable[Unreachable], explained: Collection[str]) -
     """Reports instances that callers cannot connect to. `rows` are `Unreachable` of /v1/mesh/graph."""
     for row in rows:
         if row["Node"] not in explained:
-            yield problem(
-                f"{format_names(row['Sources'])} failed to connect to {row['ID']} on {row['Node']}, at "
-                f"{row['Address']} port {row['Port']}, although its checks pass; open that port to the "
-                f"callers, or register the instance with an --address in their network"
-            )
+            yield problem(describe_unreachable(row))
 
 
 def troubled_services(
@@ -364,11 +361,8 @@ def check_backup(last: LastBackup, now: datetime, remedies: Remedies, secrets_in
 
 
 def check_audit_mode(defaults: Iterable[Json]) -> Iterator[Finding]:
-    if names := [entry["Name"] for entry in defaults if entry["Action"] == "audit"]:
-        yield note(
-            f"audit mode lets calls without an intention reach {format_names(names)}; to end it, see `weft "
-            f"intention learn`"
-        )
+    if text := describe_audit_mode(defaults):
+        yield note(text)
 
 
 def check_unread_ports(rows: Iterable[ProxyStatus]) -> Iterator[Finding]:

@@ -13,8 +13,10 @@ from weft.kernel.limits import CLOCK_SKEW_S
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.lineage import Lineage
 
-from .finding import Finding, Step, format_names, note, problem
-from .remedies import DATA_DIR, SERVER, Remedies, fix_clock, list_largest_files, run_doctor_on
+from ..client.wording import format_names
+from ..units.server_paths import DATA_DIR
+from .finding import Finding, Step, note, problem
+from .remedies import SERVER, Remedies, fix_clock, list_largest_files, run_doctor_on
 
 # As in the alert WeftServerOverloaded.
 CONVERGENCE_S = 10.0

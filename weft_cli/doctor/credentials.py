@@ -6,7 +6,8 @@ from shlex import quote
 from weft.answers.acl import HeldToken, Holdings
 from weft.protocol.server_tokens import MADE_BY_SHARE_DIR
 
-from .finding import SHOWN_MAX, Finding, format_names, note, problem
+from ..client.wording import format_names
+from .finding import SHOWN_MAX, Finding, note, problem
 from .remedies import Remedies, run_doctor_on
 
 

@@ -1,6 +1,6 @@
 """One result of `weft doctor`, and functions that shorten long lists of results."""
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple
 
@@ -72,9 +72,3 @@ def limit_findings(findings: Iterable[Finding], rest: Step) -> Iterator[Finding]
     if more := [finding.level for finding in rows]:
         level = "problem" if "problem" in more else more[0]
         yield Finding(level, f"and {len(more)} more", (rest,))
-
-
-def format_names(names: Sequence[str]) -> str:
-    shown = ", ".join(names[:SHOWN_MAX])
-    more = len(names) - SHOWN_MAX
-    return f"{shown} and {more} more" if more > 0 else shown

@@ -4,8 +4,9 @@ from collections.abc import Collection, Iterable, Iterator
 
 from weft_instance.supervisor import core
 
+from ..client.wording import format_names
 from .checks import exposure_finding
-from .finding import Finding, format_names, note, problem
+from .finding import Finding, note, problem
 from .local_proxies import LocalProxy
 from .remedies import Remedies, show_journal
 from .troubles import frozen_finding

@@ -12,12 +12,12 @@ from weft.answers import Json
 from weft.host.disk import Space, disk_space
 from weft.host.own_address import address_family
 from weft.kernel.addresses import host_of, join_host_port
+from weft.kernel.deadline import unless_hung
 from weft.protocol.node_names import default_node_name
 
 from ..units import state
 from ..units.settings_files import parse_env_file
 from ..units.state import UnitState
-from .deadline import unless_hung
 from .own_process import OwnProcess
 from .remedies import AGENT, SERVER
 

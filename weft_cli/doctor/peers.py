@@ -10,11 +10,12 @@ from weft.answers.peering import Peering
 from weft.answers.traffic import ProxyConfiguration
 from weft.kernel import trust
 from weft.kernel.addresses import join_host_port
+from weft.kernel.deadline import lookup_hangs
 from weft.kernel.outgoing.connecting import connect
 from weft.protocol.peers import qualified
 
-from .deadline import lookup_hangs
-from .finding import Finding, format_names, limit_findings, note, problem
+from ..client.wording import format_names
+from .finding import Finding, limit_findings, note, problem
 from .remedies import Remedies, run_doctor_on
 
 PROBE_S = 3.0

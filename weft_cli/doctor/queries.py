@@ -14,12 +14,14 @@ from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.codes import Code
 from weft.protocol.check_outputs import EXPOSED_FILTER
 
+from ..client.dead_ends import DEAD_ENDS_PATH, is_denied
 from ..client.holdings import PATH as HOLDINGS_PATH
 from ..client.holdings import Holder, fetch_holdings
 from ..client.services_token import fetch_services_tokens
+from ..client.wording import format_names
 from . import calls, certificates, credentials, dead_ends, peers, troubles
 from . import checks as mesh
-from .finding import Finding, format_names, is_consequence, limit_findings, note, unchecked
+from .finding import Finding, is_consequence, limit_findings, note, unchecked
 from .remedies import Remedies
 
 if TYPE_CHECKING:
@@ -131,11 +133,9 @@ def run_mesh_checks(
             )
         addresses = [row["Address"] for row in nodes]
         yield from client.if_whole(mesh.check_loopback_sidecars(services.values(), node["Addr"], addresses))
-    ends: list[DeadEnd] | None = client.get(dead_ends.PATH, "routes")
+    ends: list[DeadEnd] | None = client.get(DEAD_ENDS_PATH, "routes")
     unrouted = {
-        dead_end["Target"]
-        for dead_end in ends or ()
-        if dead_end["FailsCalls"] and not dead_ends.is_denied(dead_end)
+        dead_end["Target"] for dead_end in ends or () if dead_end["FailsCalls"] and not is_denied(dead_end)
     }
     yield from client.if_whole(_check_services(client, members or [], explained, remedies, reports, unrouted))
     if ends is not None:

@@ -1,54 +1,33 @@
 """Checks this machine's redirects for `weft doctor`."""
 
-import socket
 from collections.abc import Iterator
-from enum import StrEnum
-from ipaddress import IPv4Address
 from pathlib import Path
 from shlex import quote
 
 from weft.kernel.errors import EnvironmentProblem
 from weft.protocol.transparent import VIRTUAL_RANGE
-from weft_instance.redirect import machine, nft
+from weft_instance.redirect import machine
 from weft_instance.redirect.nft import LoadedRules
 
 from ..units import redirects, systemd
-from .deadline import unless_hung
+from ..units.redirects import RedirectState, name_problems, redirect_states
 from .finding import Finding, Step, problem, unchecked
 
 NETFILTER = Path("/proc/sys/net/netfilter")
 CONNTRACK_FULL = 0.8  # report a problem above this share of the conntrack table; a full one drops connections
 
 
-class State(StrEnum):
-    ON = "on"
-    NO_SIDECAR = "no sidecar"
-    STOPPED = "stopped"
-    LEFT_OVER = "left over"
-
-
 _PROBLEMS = {
-    State.NO_SIDECAR: (
+    RedirectState.NO_SIDECAR: (
         "the sidecar of {service} does not listen on port {port}; start it in transparent mode",
         "systemctl restart weft-service@{service}",
     ),
-    State.STOPPED: ("the redirect of {service} has stopped", "systemctl restart weft-redirect@{service}"),
-    State.LEFT_OVER: ("stale guard rules of {service} remain", "weft redirect off {service}"),
+    RedirectState.STOPPED: (
+        "the redirect of {service} has stopped",
+        "systemctl restart weft-redirect@{service}",
+    ),
+    RedirectState.LEFT_OVER: ("stale guard rules of {service} remain", "weft redirect off {service}"),
 }
-
-
-def redirect_states() -> Iterator[tuple[LoadedRules, State]]:
-    """Yields each service's nftables redirect to its sidecar, configured or loaded, with its state.
-
-    Raises EnvironmentProblem.
-    """
-    configured = redirects.configured_ports()
-    absent = {name: LoadedRules(name, "", port) for name, port in configured.items()}
-    for rules in sorted((absent | {loaded.service: loaded for loaded in nft.list_loaded()}).values()):
-        if rules.is_held:
-            yield rules, State.ON if rules.is_catching else State.NO_SIDECAR
-        else:
-            yield rules, State.STOPPED if rules.service in configured else State.LEFT_OVER
 
 
 def check_redirects(here: str) -> Iterator[Finding]:
@@ -59,26 +38,18 @@ def check_redirects(here: str) -> Iterator[Finding]:
             yield unchecked(f"redirects were not checked: {error}")
         return
     for rules, state in entries:
-        if state is State.ON:
+        if state is RedirectState.ON:
             yield from _check_active_redirect(rules, here)
         else:
             text, command = (
                 template.format(service=rules.service, port=rules.port) for template in _PROBLEMS[state]
             )
-            has_unit = state is not State.NO_SIDECAR or systemd.sidecar_files(rules.service)[0].exists()
+            has_unit = (
+                state is not RedirectState.NO_SIDECAR or systemd.sidecar_files(rules.service)[0].exists()
+            )
             yield problem(text, *([Step(here, command)] if has_unit else []))
     if entries:
         yield from _machine_problems(here, entries[0][0].service)
-
-
-def name_problems(service: str) -> Iterator[str]:
-    name = f"{service}.virtual.consul"
-    try:
-        if IPv4Address(unless_hung(lambda: socket.gethostbyname(name))) in VIRTUAL_RANGE:
-            return
-    except OSError, UnicodeError:
-        pass
-    yield f"{name} does not resolve here; check `weft redirect names`, its DNS token, and /etc/resolv.conf"
 
 
 def _check_active_redirect(rules: LoadedRules, here: str) -> Iterator[Finding]:

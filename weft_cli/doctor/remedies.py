@@ -5,14 +5,12 @@ from shlex import quote
 
 from weft.kernel.addresses import bracket_host, host_of
 
+from ..units.server_paths import DATA_DIR, SERVER_STATE, SERVERS_JOIN
 from .finding import Step
 
 SERVER = "weft-server"
 AGENT = "weft-agent"
-DATA_DIR = "/var/lib/weft-server"
-SERVER_STATE = "/var/lib/private/weft-server"  # the real directory; DATA_DIR is a symlink to it
 MANAGEMENT_TOKEN = f"{DATA_DIR}/keys/management.token"
-SERVERS_JOIN = "/etc/weft/server/servers.join"
 BACKUPS = "/var/backups/weft"
 BACKUP_KEYS = "/etc/weft/backup.keys"
 NEW_MACHINE = "the new machine"

@@ -15,11 +15,11 @@ from cryptography import x509
 from weft.kernel import trust
 from weft.kernel.addresses import host_of, port_of
 from weft.kernel.clock import utc_now
+from weft.kernel.deadline import lookup_hangs
 from weft.kernel.outgoing.connecting import HttpsConnection, connect
 from weft.protocol.lineage import Lineage
 
 from .cluster import Reachability, Server
-from .deadline import lookup_hangs
 from .machine import is_local_address
 
 CONNECT_S = 3.0

@@ -4,8 +4,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from shlex import quote
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from .finding import Finding, Step, format_names, note, problem
-from .remedies import DATA_DIR, Remedies, list_largest_files, run_doctor_on
+from ..client.wording import format_names
+from ..units.server_paths import DATA_DIR
+from .finding import Finding, Step, note, problem
+from .remedies import Remedies, list_largest_files, run_doctor_on
 
 if TYPE_CHECKING:
     from .local_proxies import LocalProxy

@@ -1,11 +1,17 @@
 """Manages the units that keep a service redirected across reboots. Failures raise EnvironmentProblem."""
 
 import re
-from collections.abc import Sequence
+import socket
+from collections.abc import Iterator, Sequence
+from enum import StrEnum
+from ipaddress import IPv4Address
 from pathlib import Path
 
+from weft.kernel.deadline import unless_hung
 from weft.kernel.errors import EnvironmentProblem
+from weft.protocol.transparent import VIRTUAL_RANGE
 from weft_instance.redirect import nft, rules
+from weft_instance.redirect.nft import LoadedRules
 from weft_instance.redirect.rules import Redirect
 
 from . import systemd
@@ -14,6 +20,15 @@ from .settings_files import parse_env_file, with_variables
 TEMPLATE = "weft-redirect@.service"
 FOLDER = systemd.SETTINGS / "redirects"
 NAMES_DROP_IN = systemd.UNITS / "weft-agent.service.d/weft-names.conf"
+
+
+class RedirectState(StrEnum):
+    """What a redirect does now, as `weft redirect list` shows it."""
+
+    ON = "on"
+    NO_SIDECAR = "no sidecar"
+    STOPPED = "stopped"
+    LEFT_OVER = "left over"
 
 
 def unit_of(service: str) -> str:
@@ -140,3 +155,27 @@ def _drop_in(unit: str, service: str) -> Path:
 
 def _drop_ins(service: str) -> list[Path]:
     return list(systemd.UNITS.glob(f"*.d/{_drop_in('', service).name}"))
+
+
+def redirect_states() -> Iterator[tuple[LoadedRules, RedirectState]]:
+    """Yields each service's nftables redirect to its sidecar, configured or loaded, with its state.
+
+    Raises EnvironmentProblem.
+    """
+    configured = configured_ports()
+    absent = {name: LoadedRules(name, "", port) for name, port in configured.items()}
+    for found in sorted((absent | {loaded.service: loaded for loaded in nft.list_loaded()}).values()):
+        if found.is_held:
+            yield found, RedirectState.ON if found.is_catching else RedirectState.NO_SIDECAR
+        else:
+            yield found, RedirectState.STOPPED if found.service in configured else RedirectState.LEFT_OVER
+
+
+def name_problems(service: str) -> Iterator[str]:
+    name = f"{service}.virtual.consul"
+    try:
+        if IPv4Address(unless_hung(lambda: socket.gethostbyname(name))) in VIRTUAL_RANGE:
+            return
+    except OSError, UnicodeError:
+        pass
+    yield f"{name} does not resolve here; check `weft redirect names`, its DNS token, and /etc/resolv.conf"

@@ -11,9 +11,9 @@ from weft import __version__
 from weft.answers import agent as answers
 from weft.kernel.blocking import on_disk
 from weft.kernel.timestamps import rfc3339_ms
+from weft.protocol.data_planes import ENVOY_VERSIONS
 
 from ... import CONSUL_VERSION
-from ...xds.contract import ENVOY_VERSIONS
 from ..catalog.coordinate import render_coord
 from ..http.declare import Routes
 from ..http.handling import Call

@@ -23,13 +23,14 @@ async def unapplied_limits(call: Call, states: States, keys: Collection[EntryKey
     if not services:
         return []
     compiler = ProxyCompiler(Settings(call.parts.default_allow))
+    find_gaps = call.parts.server.find_xds_gaps
     findings = []
     for (service, plane), instance in (await xds_proxies(call)).items():
         if service not in services:
             continue
         view = partial(compiler.resources, instance_key=instance, features=XDS_FEATURES)
         with suppress(NotFound):
-            old, new = await compute_in_slices(gaps_in(states, view, plane))
+            old, new = await compute_in_slices(gaps_in(states, view, plane, find_gaps))
             known = {limit for gap in old for limit in gap.limits}
             for limit in sorted({limit for gap in new for limit in gap.limits} - known):
                 text = f"this sets {limit}, which {plane.value} does not apply, for"

@@ -5,6 +5,7 @@ from contextlib import suppress
 from functools import partial
 
 from weft.answers import config as answers
+from weft.protocol.data_planes import Plane
 from weft.protocol.features import XDS_FEATURES
 from weft.protocol.warning_header import warning_header
 
@@ -30,7 +31,6 @@ from ...mesh.compile import ProxyCompiler, Settings
 from ...mesh.gateways.ingress_status import conditions
 from ...mesh.permissive import describe_opening, is_permissive, permissive_services
 from ...observe.traffic import compute_in_slices
-from ...xds.planes import Plane
 from .. import review
 from ..changes.methods import denial_warnings, rule_warnings
 from ..changes.plaintext import closing_warnings, open_service_notes
@@ -173,12 +173,13 @@ def xds_gap_warnings(call: Call, states: States, proxies: dict[tuple[str, Plane]
     As for `Gaps` in `/v1/mesh/proxies`, the token must be able to read a service and its intentions.
     """
     compiler = ProxyCompiler(Settings(call.parts.default_allow))
+    find_gaps = call.parts.server.find_xds_gaps
     rights = call.caller.may
     services: dict[str, list[str]] = {}
     for (service, plane), instance in list(proxies.items())[:PROXIES_MAX]:
         if can_read.service_name(rights, service) and rights.allows_intention(service, Access.READ):
             view = partial(compiler.resources, instance_key=instance, features=XDS_FEATURES)
             with suppress(NotFound):
-                for gap in (yield from warnings.new_unsupported_settings(states, view, plane)):
+                for gap in (yield from warnings.new_unsupported_settings(states, view, plane, find_gaps)):
                     services.setdefault(gap, []).append(service)
     return [f"{gap} (at {', '.join(sorted(names))})" for gap, names in services.items()]

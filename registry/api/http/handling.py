@@ -37,6 +37,7 @@ from .respond import Reply, json_reply
 if TYPE_CHECKING:  # an agent does not load these
     from ...backup.restore import Restorer
     from ...backup.snapshot_saver import SnapshotSaver
+    from ...changes.warnings import FindGaps
     from ...cluster.cluster_info import ClusterInfo
     from ...cluster.forward import LeaderClient
     from ...cluster.rivals import Rivals
@@ -113,6 +114,7 @@ class ServerDependencies:
     key_sets: KeySets  # the signing keys of auth methods
     provider_checks: ProviderChecks
     oidc: OidcProviders
+    find_xds_gaps: FindGaps
     is_dev: bool  # the process is `weft dev`
     members: Members | None  # None with etcd, which manages its own members
     authenticator: Authenticator | None  # None without ACLs

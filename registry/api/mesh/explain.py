@@ -28,7 +28,7 @@ from .traffic_view import WINDOW_S
 from .view import MAY_SEE_PROXY, readable_view, render_metadata
 
 if TYPE_CHECKING:
-    from sidecar.policy.explain_document import Observations
+    from sidecar.explain.document import Observations
 
 ROUTES = Routes("traffic")
 
@@ -70,8 +70,8 @@ def explain(reading: ReadRequest, body: Annotated[ExplainRequest, "Up to 16 KiB.
     The leader answers. With `stale`, a follower does, and leaves out whether instances are preferred or
     avoided.
     """
-    from sidecar.policy.explain_request import Explainer, ProxyView, Request, Unexplained
-    from sidecar.policy.explain_tree import build_nodes
+    from sidecar.explain.request import Explainer, ProxyView, Request, Unexplained
+    from sidecar.explain.tree import build_nodes
 
     source = body["Source"]
     destination = body["Destination"]
@@ -113,7 +113,7 @@ def _observe(reading: ReadRequest, source: str, service: str) -> Observations:
 
     No ACL filter is needed, because the explanation lists only the instances that the token may read.
     """
-    from sidecar.policy.explain_document import Observed
+    from sidecar.explain.document import Observed
 
     aggregator = reading.parts.server.aggregator
     now = aggregator.now()  # notices a change of leader

@@ -9,7 +9,6 @@ import pytest
 from registry.ads import peer_prober
 from registry.ads.peer_prober import Path, PeerProber, paths_to_probe
 from registry.xds.compile import compile_xds
-from registry.xds.planes import Plane
 from sidecar.proxy.client_hello import server_name
 from tests.registry.mesh.cluster_catalogs import WEST
 from tests.support.control_plane.proxy_world import compiled
@@ -17,6 +16,7 @@ from tests.support.control_plane.xds_resources import cluster_of, endpoints_of, 
 from tests.support.processes import free_port
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
+from weft.protocol.data_planes import Plane
 
 HOST = "127.0.0.1"
 

@@ -7,7 +7,7 @@ import pytest
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import entry_from_json
 from registry.mesh.matching import jwt_to_pb
-from sidecar.policy.explain import explain_inbound
+from sidecar.explain.decisions import explain_inbound
 from tests.registry.mesh.cluster_catalogs import ClusterCatalog
 from tests.sidecar.gateways.jwt_rules import CLAIM_TESTS, CLAIM_VALUES, PROVIDER, bearing, requires
 from tests.support.protocols.request_heads import NOW

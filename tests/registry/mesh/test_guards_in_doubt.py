@@ -6,8 +6,8 @@ import pytest
 
 from registry.catalog.named_ports import NamedPort
 from registry.mesh.compile import ProxyCompiler, Settings
+from sidecar.explain.decisions import explain_inbound
 from sidecar.policy.compile import compile_snapshot
-from sidecar.policy.explain import explain_inbound
 from tests.registry.mesh.cluster_catalogs import HOME, WEST, ClusterCatalog, joined
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks, bearing
 from tests.support.control_plane.catalog import proxy, service

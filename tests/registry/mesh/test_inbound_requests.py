@@ -6,10 +6,10 @@ from registry.catalog.named_ports import NamedPort
 from registry.changes.ignored import ignored_settings
 from registry.config_entries.kinds import entry_from_json
 from registry.xds.names import CLUSTER
-from registry.xds.planes import Plane
 from tests.registry.mesh.cluster_catalogs import ClusterCatalog, Gateway
 from tests.support.control_plane.catalog import service
 from tests.support.control_plane.xds_resources import xds
+from weft.protocol.data_planes import Plane
 from weft.protocol.features import SHEDDING, SIDECAR_FEATURES, XDS_FEATURES
 from weft.proxy_rules.targets import EJECTION_OFF
 

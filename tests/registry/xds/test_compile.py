@@ -6,7 +6,7 @@ from registry.catalog.tables.services import Upstream
 from registry.xds.compile import compile_xds
 from registry.xds.intentions import INTENTIONS
 from registry.xds.names import CLUSTER, EXTENSION, LISTENER, PUBLIC_LISTENER, ROUTE, SERVER_LISTENER_TEMPLATE
-from registry.xds.planes import Plane, UnsupportedProxy
+from registry.xds.planes import UnsupportedProxy
 from registry.xds.routes import routes_name
 from tests.registry.mesh.cluster_catalogs import HOME, SUBSETS, WEST, joined
 from tests.registry.xds.random_entries import KEYS, random_view
@@ -22,6 +22,7 @@ from weft.pb.vendor.envoy.v3.route_pb2 import RouteConfiguration
 from weft.pb.vendor.envoy.v3.tcp_proxy_pb2 import TcpProxy
 from weft.pb.vendor.envoy.v3.tls_pb2 import UpstreamTlsContext
 from weft.pb.vendor.envoy.v3.upstream_http_pb2 import HttpProtocolOptions
+from weft.protocol.data_planes import Plane
 
 FAULT = {"Name": "f", "Percent": 5, "Abort": {"HTTPStatus": 503}, "EndsAt": "1970-01-01T00:01:00Z"}
 

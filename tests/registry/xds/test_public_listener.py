@@ -13,7 +13,6 @@ from registry.ads.secrets import build_secrets
 from registry.xds.compile import compile_xds
 from registry.xds.messages import pack_any
 from registry.xds.names import CLUSTER, ENVOY_RUNTIME, EXTENSION, LISTENER, PUBLIC_LISTENER, ROUTE
-from registry.xds.planes import Plane
 from tests.support.control_plane.xds_resources import wire_field
 from tests.support.identity.pki import Domain
 from tests.support.processes import Child, free_port, wait_for_port
@@ -24,6 +23,7 @@ from weft.pb.vendor.envoy.v3.core_pb2 import TypedExtensionConfig
 from weft.pb.vendor.envoy.v3.http_pb2 import HttpConnectionManager
 from weft.pb.vendor.envoy.v3.listener_pb2 import Listener
 from weft.pb.vendor.envoy.v3.tls_pb2 import DownstreamTlsContext
+from weft.protocol.data_planes import Plane
 
 pytestmark = [pytest.mark.system, pytest.mark.real_time]
 

@@ -12,7 +12,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from registry.xds.context import Context
-from registry.xds.planes import Plane
 from registry.xds.tunnels import tunnel_filter_config
 from tests.support.processes import Child, free_port, wait_for_port
 from tests.support.protocols import wire
@@ -46,6 +45,7 @@ from tests.support.protocols.wire import (
 from tests.support.waiting import eventually
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3.lua_pb2 import Lua
+from weft.protocol.data_planes import Plane
 
 pytestmark = pytest.mark.system
 

@@ -9,12 +9,12 @@ from hypothesis import settings
 from registry.xds.compile import compile_xds
 from registry.xds.messages import pack_any
 from registry.xds.names import CLUSTER, ENDPOINTS, ENVOY_RUNTIME, LISTENER, ROUTE
-from registry.xds.planes import Plane
 from tests.registry.xds.random_entries import random_view
 from tests.support.control_plane.xds_resources import wire_field
 from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
 from weft.pb.vendor.envoy.v3.http_pb2 import HttpConnectionManager
 from weft.pb.vendor.envoy.v3.listener_pb2 import Listener
+from weft.protocol.data_planes import Plane
 
 pytestmark = pytest.mark.system
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sidecar.policy.explain_outcomes import list_outcomes
+from sidecar.explain.outcomes import list_outcomes
 
 LIVE = {"Takes": True, "Status": "passing"}
 DOWN = LIVE | {"Undelivered": 3, "Answered": 0}

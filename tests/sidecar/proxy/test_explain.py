@@ -19,8 +19,8 @@ from sidecar.config.traffic import (
     QueryMatch,
     TextKind,
 )
+from sidecar.explain.decisions import OutboundExplanation, build_request, explain_inbound, explain_outbound
 from sidecar.policy.admit import RefusalKind
-from sidecar.policy.explain import OutboundExplanation, build_request, explain_inbound, explain_outbound
 from sidecar.proxy.engine import Engine
 from tests.support.data_plane.proxy_engines import (
     DOMAIN,

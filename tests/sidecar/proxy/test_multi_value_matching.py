@@ -7,8 +7,8 @@ import pytest
 
 from sidecar.config.admission import RateLimit
 from sidecar.config.traffic import HeaderMatch, HttpMatch, QueryMatch
+from sidecar.explain.decisions import explain_inbound
 from sidecar.h2.block import Head
-from sidecar.policy.explain import explain_inbound
 from sidecar.policy.match import Matcher
 from sidecar.policy.multi_value import OnAmbiguity
 from tests.support.data_plane.scripted import get

@@ -6,7 +6,7 @@ import pytest
 
 from sidecar.config.snapshot import Route, Split, Upstream
 from sidecar.config.traffic import HashInput, HashKind, HeaderEdits, RetryOn
-from sidecar.policy.explain import build_request, explain_outbound
+from sidecar.explain.decisions import build_request, explain_outbound
 from tests.sidecar.proxy.engine_with_peers import NEVER_EJECT, on, world
 from tests.sidecar.proxy.two_subsets import V1, V2
 from tests.support.data_plane.proxy_engines import LOOPBACK, outbound_port

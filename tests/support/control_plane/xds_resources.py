@@ -4,11 +4,11 @@ from google.protobuf.wrappers_pb2 import BytesValue
 
 from registry.xds.compile import compile_xds
 from registry.xds.names import CLUSTER, ENDPOINTS, SERVER_LISTENER_TEMPLATE
-from registry.xds.planes import Plane
 from tests.registry.mesh.cluster_catalogs import joined
 from tests.support.control_plane.proxy_world import compiled
 from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
 from weft.pb.vendor.envoy.v3.endpoint_pb2 import ClusterLoadAssignment
+from weft.protocol.data_planes import Plane
 
 ASKED = ("orders", "orders:80", SERVER_LISTENER_TEMPLATE % "[::]:21000")
 

@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 
 from registry.xds.compile import compile_xds
 from registry.xds.names import PUBLIC_LISTENER, ROUTE
-from registry.xds.planes import Plane
 from sidecar.policy.authorize import Authorizer
 from sidecar.policy.compile import compile_snapshot
 from tests.support.data_plane import resources as make
@@ -20,6 +19,7 @@ from weft.identity.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3.rbac_filter_pb2 import RBACPerRoute
 from weft.pb.vendor.envoy.v3.route_pb2 import RouteConfiguration
+from weft.protocol.data_planes import Plane
 from weft.proxy_rules.usable import validate_config
 
 ORDERS, STOCK = make.target_id("orders"), make.target_id("stock")

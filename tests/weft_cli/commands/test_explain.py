@@ -233,7 +233,7 @@ def test_api_rejects_unexplainable_request_with_reason(
 @pytest.mark.invariant("versions")
 def test_settings_of_a_newer_server_are_ignored_with_a_warning(fake, capsys):
     fake.answers({"Index": 1, "Resources": [{"name": "proxy", "proxy": {"service": "web", "quota": 1}}]})
-    with patch("sidecar.policy.explain_request.ProxyView", lambda _, resources: list(resources)):
+    with patch("sidecar.explain.request.ProxyView", lambda _, resources: list(resources)):
         (resource,) = explain._fetch_proxy_view(ApiClient(fake.address), "web", "")
     assert resource.proxy.service == "web"
     assert "ignores the newer settings in proxy of web" in capsys.readouterr().err

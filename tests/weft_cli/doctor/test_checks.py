@@ -9,8 +9,9 @@ from tests.weft_cli.doctor.findings import HERE, NOW, told
 from weft.protocol.check_outputs import ttl_expired
 from weft.protocol.releases import THIS_RELEASE
 from weft.protocol.supervised import APPLICATION_CHECK
+from weft_cli.client.wording import format_names
 from weft_cli.doctor import checks as mesh
-from weft_cli.doctor.finding import SHOWN_MAX, Finding, Step, format_names, limit_findings
+from weft_cli.doctor.finding import SHOWN_MAX, Finding, Step, limit_findings
 
 
 @pytest.mark.parametrize(

@@ -10,9 +10,10 @@ import pytest
 from tests.support.processes import free_port
 from tests.weft_cli.doctor.test_queries import PROXY, levels, sound  # noqa: F401
 from weft.api_client.client import ApiClient
+from weft.kernel import deadline
 from weft.kernel.troubles import Trouble
 from weft.protocol.scraping import metrics_socket
-from weft_cli.doctor import causes, deadline, local_proxies, machine, servers
+from weft_cli.doctor import causes, local_proxies, machine, servers
 from weft_cli.doctor.cluster import Server
 from weft_cli.doctor.machine import Machine
 from weft_cli.doctor.own_process import OwnProcess, find_own_process

@@ -5,7 +5,7 @@ from typing import Any
 
 from weft.protocol.instance_states import Rank, State
 
-from .explain_outcomes import REFUSAL_STATUSES, is_tcp, live_instances
+from .outcomes import REFUSAL_STATUSES, is_tcp, live_instances
 
 Json = dict[str, Any]
 Node = tuple[str, list[Any]]  # a line, and the nodes under it

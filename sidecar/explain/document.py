@@ -1,4 +1,4 @@
-"""Sans-IO. Converts an explanation to JSON, which `explain_tree` can draw."""
+"""Sans-IO. Converts an explanation to JSON, which `tree.py` can draw."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -9,7 +9,9 @@ from weft.protocol.ports import without_port
 
 from ..config.admission import Delay, Distribution, Fault, RateLimit
 from ..config.traffic import RetryPolicy, Route, Target
-from .explain import (
+from ..policy.faults import late_shares
+from ..policy.score import HALF_LIFE_MIN_S
+from .decisions import (
     ExplainedSplit,
     InboundExplanation,
     OutboundExplanation,
@@ -17,8 +19,6 @@ from .explain import (
     list_conditions,
     may_serve,
 )
-from .faults import late_shares
-from .score import HALF_LIFE_MIN_S
 
 Json = dict[str, Any]
 Origins = Mapping[str, Sequence[str]]

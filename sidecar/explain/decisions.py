@@ -16,22 +16,29 @@ from ..config.snapshot import Snapshot
 from ..config.traffic import Instance, Locality, Protocol, Route, Target, Upstream
 from ..h2.block import NO_EXTRA, Block, Field, Head
 from ..h2.fields import request_head
-from .admit import RefusalKind, admit_request, clean_head, depends_on_path, matching_rules, untrusted_headers
-from .authorize import Authorizer
-from .balancers import HASHED, balancer_for, hash_policy_of
-from .failover import load_shares
-from .failures import policy_for_method
-from .hashing import caller_key, hash_connection, hash_request, route_hashes
-from .header_edits import HeaderEditor
-from .instance_health import InstanceHealth
-from .match import Matcher
-from .multi_value import OnAmbiguity
-from .peer_checks import checkers_by_target
-from .routing import SPLIT_SALT, RouteRule
-from .selection import select
-from .timeouts import request_timeout
-from .tokens import needs_remote_keys
-from .verdicts import lacking_key_sets
+from ..policy.admit import (
+    RefusalKind,
+    admit_request,
+    clean_head,
+    depends_on_path,
+    matching_rules,
+    untrusted_headers,
+)
+from ..policy.authorize import Authorizer
+from ..policy.balancers import HASHED, balancer_for, hash_policy_of
+from ..policy.failover import load_shares
+from ..policy.failures import policy_for_method
+from ..policy.hashing import caller_key, hash_connection, hash_request, route_hashes
+from ..policy.header_edits import HeaderEditor
+from ..policy.instance_health import InstanceHealth
+from ..policy.match import Matcher
+from ..policy.multi_value import OnAmbiguity
+from ..policy.peer_checks import checkers_by_target
+from ..policy.routing import SPLIT_SALT, RouteRule
+from ..policy.selection import select
+from ..policy.timeouts import request_timeout
+from ..policy.tokens import needs_remote_keys
+from ..policy.verdicts import lacking_key_sets
 
 LOOPBACK = "127.0.0.1"  # where the application calls from
 _ONLY_HTTP = "its rules accept only HTTP requests; declare the Protocol"

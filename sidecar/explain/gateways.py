@@ -15,14 +15,14 @@ from ..config.ingress import Ingress, IngressPort
 from ..config.snapshot import Snapshot
 from ..config.traffic import Protocol, Upstream
 from ..h2.block import Head
-from .authorize import Authorizer
-from .decisions import RequestValues
-from .explain import LOOPBACK, limits_for
-from .explain_document import Json, Origins, rate_limit_json
-from .explain_filters import describe_direct_response, describe_ingress
-from .forwarded import identify_client
-from .ingress_routing import IngressRouter, apply_ingress_rule
-from .tokens import KEYS_NOT_FETCHED, needs_remote_keys
+from ..policy.authorize import Authorizer
+from ..policy.decisions import RequestValues
+from ..policy.forwarded import identify_client
+from ..policy.ingress_routing import IngressRouter, apply_ingress_rule
+from ..policy.tokens import KEYS_NOT_FETCHED, needs_remote_keys
+from .decisions import LOOPBACK, limits_for
+from .document import Json, Origins, rate_limit_json
+from .filters import describe_direct_response, describe_ingress
 
 NO_RULE = "add the service to the ingress-gateway entry, or read the Status of the gateway's routes"
 _OTHER_REQUEST = "give another port, host or path"

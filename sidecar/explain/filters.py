@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from ..config.admission import ExtAuthz
 from ..config.ingress import IngressPort, IngressRule, PortTls
 from ..config.snapshot import Inbound
-from . import cors, grpc_web
-from .ingress_routing import Routed
+from ..policy import cors, grpc_web
+from ..policy.ingress_routing import Routed
 
 
 def describe_ingress(port: IngressPort, routed: Routed) -> Iterator[str]:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from weft.protocol.instance_states import State
 
 from ..config.traffic import Protocol
-from .explain_document import Json
+from .document import Json
 
 REFUSAL_STATUSES = {"denied": 403, "unproven": 401, "ambiguous": 400}
 

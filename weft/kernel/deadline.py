@@ -5,7 +5,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 
-from weft.kernel.troubles import HUNG_S
+from .troubles import HUNG_S
 
 
 def unless_hung[T](call: Callable[[], T]) -> T:

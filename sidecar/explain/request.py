@@ -19,12 +19,19 @@ from ..config.ingress import Ingress
 from ..config.traffic import Route, Upstream
 from ..h2.block import Head
 from ..h2.errors import StreamFault
-from .admit import RefusalKind
-from .compile import compile_snapshot
-from .explain import InboundExplanation, build_request, explain_inbound, explain_outbound, explain_peer_checks
-from .explain_document import Json, Observations, add_observations, inbound_json, outbound_json
-from .explain_filters import describe_sidecar
-from .explain_gateways import (
+from ..policy.admit import RefusalKind
+from ..policy.compile import compile_snapshot
+from ..policy.ingress_routing import build_sni_table
+from .decisions import (
+    InboundExplanation,
+    build_request,
+    explain_inbound,
+    explain_outbound,
+    explain_peer_checks,
+)
+from .document import Json, Observations, add_observations, inbound_json, outbound_json
+from .filters import describe_sidecar
+from .gateways import (
     NO_RULE,
     IngressResult,
     explain_egress,
@@ -32,8 +39,7 @@ from .explain_gateways import (
     explain_mesh_gateway,
     ingress_hosts,
 )
-from .explain_outcomes import list_outcomes
-from .ingress_routing import build_sni_table
+from .outcomes import list_outcomes
 
 TRIES_MAX = 16  # the most (port, host) pairs to try at an ingress gateway, since each try builds a router
 _HIDDEN = ", or your token may not read it: the token needs service:read on it"
