@@ -15,8 +15,12 @@ PAGES = [
     PROJECT / "tests" / "FEATURES.md",
     PROJECT / "tests" / "proving" / "README.md",
 ]
-PASTED = {PROJECT / "docs" / "getting-started.md", *(PROJECT / "docs" / "tutorials").glob("*.md")}
-"""Their commands need the page's own mesh. `tests/e2e/test_getting_started.py` runs them there."""
+PASTED = {
+    PROJECT / "docs" / "getting-started.md",
+    *(PROJECT / "docs" / "tutorials").glob("*.md"),
+    *(PROJECT / "docs" / "run").glob("*.md"),
+}
+"""Their commands need their own mesh. `test_getting_started.py` and `test_run_weft.py` run them there."""
 WEFT = re.compile(r"^\s*(?:\$ )?(?:\.venv/bin/)?(weft (?:'[^'\n]*'|[^'|>&#\n])*)", re.M)
 
 
