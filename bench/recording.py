@@ -17,7 +17,7 @@ from .results import Json
 
 LATEST = Path("bench/results/latest.json")  # git ignores it
 RECORDED = [name for name, part in PARTS.items() if part.minutes]
-_PRODUCT = ("ca", "registry", "sidecar", "weft", "weft_cli", "weft_instance")
+_PRODUCT = ("ca", "registry", "sidecar", "weft", "weft_cli", "weft_doctor", "weft_instance", "weft_migrate")
 
 
 def about() -> Json:

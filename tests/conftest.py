@@ -101,7 +101,7 @@ def door(request: pytest.FixtureRequest) -> Iterator[None]:
     with (
         patch("tests.support.control_plane.registry.THROUGH_AGENT", True),
         patch("registry.cluster.agents.TICK_S", 0.02),
-        patch("registry.agent_sync.callers.FRESH_S", 0.0),  # tests end a token, and use it at once
+        patch("registry.agent.sync.callers.FRESH_S", 0.0),  # tests end a token, and use it at once
     ):
         yield
 

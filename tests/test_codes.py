@@ -14,8 +14,8 @@ from unittest.mock import AsyncMock, Mock
 import grpc
 import pytest
 
-from registry.agent_sync.exchange import ServerRequest
-from registry.agent_sync.server_client import ServerClient, Trust
+from registry.agent.sync.exchange import ServerRequest
+from registry.agent.sync.server_client import ServerClient, Trust
 from registry.catalog.render import render_check
 from registry.catalog.tables.checks import Check
 from registry.mesh.absence import is_due_to_absence
@@ -25,8 +25,8 @@ from sidecar.h2.fields import response_head
 from sidecar.policy.local_replies import LOCAL_REPLIES
 from sidecar.proxy.peer_replies import own_reply_reason
 from tests.support.sources import PROJECT
-from tests.weft_cli.doctor.findings import HERE
 from tests.weft_cli.fake_api import FakeRegistry
+from tests.weft_doctor.findings import HERE
 from weft.api_client.client import ApiClient, ApiError
 from weft.kernel import codes
 from weft.kernel.codes import UNCODED, Code, Coded
@@ -39,11 +39,11 @@ from weft.protocol.warning_header import WARNINGS
 from weft.telemetry import journal
 from weft_cli.client.conditional import repeat_if_changed
 from weft_cli.commands import acl_revoke, drain, rotate
-from weft_cli.doctor import checks as doctor_checks
-from weft_cli.doctor.machine import Machine
-from weft_cli.doctor.units import check_failing
 from weft_cli.program import run
 from weft_cli.units import state as unit_state
+from weft_doctor import checks as doctor_checks
+from weft_doctor.machine import Machine
+from weft_doctor.units import check_failing
 from weft_instance.supervisor import own_sidecar
 from weft_instance.supervisor.instance import is_supervised
 

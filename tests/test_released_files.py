@@ -9,12 +9,12 @@ from dataclasses import asdict
 import pytest
 
 from ca.sealing import Keyring, OperatorKey
-from registry.agent_join.errors import OldServer
-from registry.agent_join.files import MembershipFiles
-from registry.agent_join.known_lineage import KnownLineage
-from registry.agent_join.machine_identity import MachineIdentity
-from registry.agent_sync.store import Store
-from registry.agent_sync.tokens import TokenStore
+from registry.agent.join.errors import OldServer
+from registry.agent.join.files import MembershipFiles
+from registry.agent.join.known_lineage import KnownLineage
+from registry.agent.join.machine_identity import MachineIdentity
+from registry.agent.sync.store import Store
+from registry.agent.sync.tokens import TokenStore
 from registry.backup.dated import dated_copies
 from registry.backup.verification import load, verify_ca_key
 from registry.catalog.tables.acl_auth_methods import AUTH_METHODS

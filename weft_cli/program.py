@@ -91,10 +91,12 @@ TASKS = {
 }
 """The commands with their one-line help, grouped under the headings of `weft --help`."""
 COMMANDS = {name: line for commands in TASKS.values() for name, line in commands.items()}
+HOMES = {"doctor": "weft_doctor", "status": "weft_doctor", "debug": "weft_doctor", "migrate": "weft_migrate"}
+"""The top-level package of each command that is not in `weft_cli`."""
 
 
 def module_of(command: str) -> str:
-    return f"{__package__}.commands.{command.replace('-', '_')}"
+    return f"{HOMES.get(command, __package__)}.commands.{command.replace('-', '_')}"
 
 
 class LazyGroup(click.Group):

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from ca.bundle import chain_to_pem
 from ca.provider import private_pem
-from registry.agent_join.keepalive import CONNECT_TIMEOUT_S, CONNECT_TIMEOUT_S_MAX
-from registry.agent_join.schedule import HANDSHAKE_S_MAX, HANDSHAKE_S_MIN, failover_delay_s
+from registry.agent.join.keepalive import CONNECT_TIMEOUT_S, CONNECT_TIMEOUT_S_MAX
+from registry.agent.join.schedule import HANDSHAKE_S_MAX, HANDSHAKE_S_MIN, failover_delay_s
 from registry.liveness.limits import REPLY_TIMEOUT_S
 from weft import __version__
 from weft.identity.tls import client_context

@@ -1,5 +1,5 @@
 """The tokens that an operator sets with `PUT /v1/agent/token/:type`. A server holds them in memory. An agent
-also saves them (`agent_sync.tokens`)."""
+also saves them (`agent.sync.tokens`)."""
 
 from dataclasses import dataclass, field
 

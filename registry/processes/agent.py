@@ -33,34 +33,35 @@ from weft.pb.agent.v1.agent_pb2 import Hello
 from weft.protocol.peers import server_name
 
 from ..ads.listener import XdsListener
-from ..agent_join.files import Membership, MembershipFiles
-from ..agent_join.known_lineage import KnownLineage
-from ..agent_join.machine_identity import MachineIdentity
-from ..agent_join.member import Member, MemberDependencies
-from ..agent_join.membership_state import State
-from ..agent_join.recovery import JoinTokenSource
-from ..agent_join.startup import join_cluster, load_membership
-from ..agent_sync.agent_access import AgentAccess
-from ..agent_sync.alias_permissions import AliasPermissions
-from ..agent_sync.anti_entropy import AntiEntropy, NodeOwnership, SyncIntervals
-from ..agent_sync.cache import Cache
-from ..agent_sync.cached_reads import CachedReads
-from ..agent_sync.callers import DownPolicy, RemoteCallers
-from ..agent_sync.cluster_guard import ClusterGuard
-from ..agent_sync.data_dir import TRUST_DOMAIN_FILE, AgentDataDir
-from ..agent_sync.discovery import Discovery
-from ..agent_sync.dns import ForwardingResolver, RemoteAnswers
-from ..agent_sync.forward import Forwarder
-from ..agent_sync.local_log import LocalLog
-from ..agent_sync.local_routes import local_routes
-from ..agent_sync.minter import RemoteMinter
-from ..agent_sync.own_node import OwnNode
-from ..agent_sync.remote_alias import RemoteAlias
-from ..agent_sync.renaming import apply_node_name
-from ..agent_sync.reserve import Reserve
-from ..agent_sync.server_client import ServerClient, Trust
-from ..agent_sync.store import Store
-from ..agent_sync.tokens import TokenStore
+from ..agent import report as agent_report
+from ..agent.join.files import Membership, MembershipFiles
+from ..agent.join.known_lineage import KnownLineage
+from ..agent.join.machine_identity import MachineIdentity
+from ..agent.join.member import Member, MemberDependencies
+from ..agent.join.membership_state import State
+from ..agent.join.recovery import JoinTokenSource
+from ..agent.join.startup import join_cluster, load_membership
+from ..agent.sync.agent_access import AgentAccess
+from ..agent.sync.alias_permissions import AliasPermissions
+from ..agent.sync.anti_entropy import AntiEntropy, NodeOwnership, SyncIntervals
+from ..agent.sync.cache import Cache
+from ..agent.sync.cached_reads import CachedReads
+from ..agent.sync.callers import DownPolicy, RemoteCallers
+from ..agent.sync.cluster_guard import ClusterGuard
+from ..agent.sync.data_dir import TRUST_DOMAIN_FILE, AgentDataDir
+from ..agent.sync.discovery import Discovery
+from ..agent.sync.dns import ForwardingResolver, RemoteAnswers
+from ..agent.sync.forward import Forwarder
+from ..agent.sync.local_log import LocalLog
+from ..agent.sync.local_routes import local_routes
+from ..agent.sync.minter import RemoteMinter
+from ..agent.sync.own_node import OwnNode
+from ..agent.sync.remote_alias import RemoteAlias
+from ..agent.sync.renaming import apply_node_name
+from ..agent.sync.reserve import Reserve
+from ..agent.sync.server_client import ServerClient, Trust
+from ..agent.sync.store import Store
+from ..agent.sync.tokens import TokenStore
 from ..api.http import origin
 from ..api.http.errors import Forbidden
 from ..api.http.handling import Dependencies
@@ -88,7 +89,6 @@ from ..local_services.service_definition import NodeRef as DefinedAt
 from ..observe.scrape_targets import agent_meta
 from ..replica.writer import Writer
 from ..ui.settings import DEFAULT_UI, UiSettings
-from . import agent_report
 from .listener_settings import ListenerSettings
 from .listeners import Listeners
 

@@ -15,7 +15,7 @@ from weft.kernel.limits import PRIVATE_FILE_BYTES_MAX
 from weft.kernel.outgoing.bodies import BodyTooLarge, read_all
 from weft.kernel.outgoing.sessions import open_session
 
-from ..agent_join.joining import discover_root
+from ..agent.join.joining import discover_root
 from ..identity.cluster_secrets import ClusterSecrets
 from ..identity.join_text import ServerJoinText
 

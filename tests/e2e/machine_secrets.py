@@ -19,7 +19,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from registry.agent_join.files import FILE as MEMBERSHIP_FILE
+from registry.agent.join.files import FILE as MEMBERSHIP_FILE
 from registry.identity.join_text import JoinText
 from registry.identity.machine_tokens import ENTRY, Claim
 from registry.identity.old_key import sign_csr

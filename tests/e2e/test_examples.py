@@ -36,7 +36,7 @@ ELSEWHERE = {
     "leave": "tests/e2e/test_enable.py",
     "login": "tests/weft_cli/commands/test_login.py",
     "logout": "tests/weft_cli/commands/test_login.py",
-    "migrate": "tests/weft_cli/commands/test_migrate.py",
+    "migrate": "tests/weft_migrate/commands/test_migrate.py",
     "peering": "tests/registry/peering/test_processes.py",
     "redirect": "tests/e2e/redirect/test_units.py",
     "run": "tests/e2e/test_run.py",

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from tests.guards.draws import CHECK, CLIENTS, JWT
-from tests.registry.agent_sync.relayed_agent import site
+from tests.registry.agent.sync.relayed_agent import site
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
 from tests.support.control_plane.changes import default, entry, intentions
 from tests.support.data_plane.ingress import answering, definition, gateway, listener, route, rule

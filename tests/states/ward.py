@@ -7,7 +7,7 @@ from pathlib import Path
 from tests.proving.booted_mesh import DATACENTER, KEYS, BootedMesh, each
 from tests.support.identity.team_token import team_token
 from tests.support.machines.hosts import BootedHost, Lan
-from weft_cli.doctor.remedies import NEW_MACHINE
+from weft_doctor.remedies import NEW_MACHINE
 
 DAY_S = 86400
 _STEP = re.compile(r" +on (.+?): (.+)")

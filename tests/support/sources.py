@@ -8,7 +8,7 @@ from functools import cache, cached_property
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[2]
-ROOTS = ("weft", "weft_cli", "weft_instance", "registry", "sidecar", "ca")
+ROOTS = ("weft", "weft_cli", "weft_doctor", "weft_instance", "weft_migrate", "registry", "sidecar", "ca")
 
 
 @dataclass(frozen=True)

@@ -23,7 +23,7 @@ SECTION_LINK = re.compile(r"\]\((?!https?://)([^)#]*)#([^)]+)\)")
 MAKE = re.compile(r"\bmake ([a-z][a-z-]*)\b")
 QUOTED = re.compile(r"`([^`\n]+)`")
 IN_TREE = re.compile(
-    r"(?:weft|weft_cli|registry|sidecar|ca|proto|examples|bench|tests|docs|\.ci)/[A-Za-z0-9_./-]*|[A-Z]+\.md|Makefile"
+    r"(?:weft|weft_[a-z]+|registry|sidecar|ca|proto|examples|bench|tests|docs|\.ci)/[A-Za-z0-9_./-]*|[A-Z]+\.md|Makefile"
 )
 PYTHON_MODULE = re.compile(r"python -m ([a-z_.]+)")
 SHELL_BLOCK = re.compile(r"^```(?:ba)?sh\n(.*?)^```", re.M | re.S)

@@ -15,11 +15,8 @@ LAYERS = {
 SHIM = "weft.cli"
 
 EXTRAS = {
-    "migration": (
-        *("weft_cli.migrate", "weft_cli.translators"),
-        *("weft_cli.commands.migrate", "weft_cli.commands.migrate_bridge"),
-    ),
-    "doctor": ("weft_cli.doctor", *(f"weft_cli.commands.{it}" for it in ("doctor", "status", "debug"))),
+    "migration": ("weft_migrate",),
+    "doctor": ("weft_doctor",),
     "etcd": ("registry.replica.etcd",),
     "xDS": (
         *("registry.xds", "registry.ads", "weft_cli.options.connect"),
@@ -98,8 +95,9 @@ def test_registry_imports_sidecar_only_for_explain() -> None:
 def test_cli_imports_server_and_proxy_code_lazily() -> None:
     wrong = [
         f"{source.at(it)}: import {it.module} inside the function that needs it"
-        for source, it in imports("weft_cli", "registry", "sidecar", "ca", "weft_cli.translators")
-        if not it.lazy and not inside(source.name, "weft_cli.translators")
+        for root in ("weft_cli", "weft_doctor", "weft_migrate")
+        for source, it in imports(root, "registry", "sidecar", "ca", "weft_migrate.translators")
+        if not it.lazy and not inside(source.name, "weft_migrate.translators")
     ]
     assert not wrong, "\n".join(wrong)
 

@@ -1,4 +1,4 @@
-"""What is installed: the four roots, and nothing that belongs to the repository only."""
+"""What is installed: the top-level packages, and nothing that belongs to the repository only."""
 
 import subprocess
 import sys

@@ -212,8 +212,8 @@ def command(**params: Any) -> None:
 
 def build_settings(params: dict[str, Any]) -> AgentSettings:
     """Builds the agent's settings from the command's options. Raises ConfigError if they conflict."""
-    from registry.agent_sync.callers import DownPolicy
-    from registry.agent_sync.server_client import Trust
+    from registry.agent.sync.callers import DownPolicy
+    from registry.agent.sync.server_client import Trust
     from registry.processes.agent import AgentSettings
 
     return AgentSettings(
@@ -244,7 +244,7 @@ def build_settings(params: dict[str, Any]) -> AgentSettings:
 
 def _join_token(params: dict[str, Any]) -> str:
     """Returns the token from --join-token or --join-token-file, or "". Raises ConfigError."""
-    from registry.agent_join.files import FILE
+    from registry.agent.join.files import FILE
 
     text = params["join_token"]
     file = params["join_token_file"]

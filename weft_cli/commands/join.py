@@ -206,7 +206,7 @@ def _warn_of_wrong_servers(servers: Sequence[str], pins: Sequence[bytes]) -> Non
     """
     import asyncio
 
-    from registry.agent_join.joining import check_servers
+    from registry.agent.join.joining import check_servers
 
     reasons = asyncio.run(check_servers([parse_server_address(server) for server in servers], pins))
     for reason in reasons:

@@ -110,8 +110,8 @@ def _require_same_cluster(server: str, pins: set[bytes]) -> None:
     """
     import asyncio
 
-    from registry.agent_join.errors import ServerSilent
-    from registry.agent_join.joining import check_servers
+    from registry.agent.join.errors import ServerSilent
+    from registry.agent.join.joining import check_servers
 
     keys = STATE[0] / _KEYS_FILE
     if keys.exists():

@@ -52,7 +52,7 @@ def complaint(server: Server) -> str:
     assert server.ended() not in (0, -signal.SIGKILL)
     said = server.output.read_bytes()[before:].decode()
     # gRPC prints the end of its own cancelled calls; a traceback of ours names a file of ours.
-    assert not re.search(r'File ".*/(weft|weft_cli|registry|ca)/[^"]*[.]py"', said), said
+    assert not re.search(r'File ".*/(weft|weft_\w+|registry|ca)/[^"]*[.]py"', said), said
     lines = [line for line in said.splitlines() if line.startswith("weft: ")]
     assert len(lines) == 1, said
     return lines[0]

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from registry.agent_join.files import MembershipFiles
-from registry.agent_join.joining import Joiner
+from registry.agent.join.files import MembershipFiles
+from registry.agent.join.joining import Joiner
 from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.identity.join_text import JoinText
 from tests.e2e.agent.test_rejoin import ended, until

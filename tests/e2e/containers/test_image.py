@@ -23,7 +23,16 @@ def test_image_runs_as_non_root_and_omits_dev_packages(engine: Engine) -> None:
     assert engine.ask("inspect", "-f", "{{.Config.User}}", "weft") == "64321:64321"
     assert int(engine.ask("inspect", "-f", "{{.Size}}", "weft")) < IMAGE_BYTES_MAX
     within = engine.ask("run", "--rm", "--entrypoint", "ls", "weft", "/opt/weft/lib/python3.14/site-packages")
-    assert {"weft", "weft_cli", "weft_instance", "registry", "sidecar", "ca"} <= set(within.split())
+    assert {
+        "weft",
+        "weft_cli",
+        "weft_doctor",
+        "weft_instance",
+        "weft_migrate",
+        "registry",
+        "sidecar",
+        "ca",
+    } <= set(within.split())
     assert not {"tests", "bench", "pytest"} & set(within.split())
 
 

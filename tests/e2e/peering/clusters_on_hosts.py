@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from registry.agent_join.files import FILE as MEMBERSHIP_FILE
+from registry.agent.join.files import FILE as MEMBERSHIP_FILE
 from tests.e2e.peering import named_app
 from tests.support.forking import WEFT
 from tests.support.machines.hosts import Host, Lan, lan

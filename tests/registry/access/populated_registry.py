@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from registry.agent_join.files import Membership
+from registry.agent.join.files import Membership
 from registry.audit.settings import AuditSettings
 from registry.catalog.cross_table.peerings import peering_command, update_link
 from registry.catalog.state import State

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from registry.agent_sync.cache import is_discovery_path
-from registry.agent_sync.server_client import Trust
+from registry.agent.sync.cache import is_discovery_path
+from registry.agent.sync.server_client import Trust
 from registry.processes.agent import AgentProcess, AgentSettings
 from tests.registry.access.asking import answer
 from tests.registry.access.judge import Judge

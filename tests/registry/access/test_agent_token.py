@@ -2,7 +2,7 @@
 
 import pytest
 
-from registry.agent_join.keepalive import TOKEN_DELETED
+from registry.agent.join.keepalive import TOKEN_DELETED
 from registry.catalog.cross_table import liveness
 from registry.catalog.tables.members import MEMBERS
 from tests.support.waiting import until

@@ -29,7 +29,7 @@ from tests.support.plugins.external_programs import require
 from tests.support.processes import Child, free_port, wait_for_port
 from tests.support.waiting import until
 from weft.identity.tls import https_server_context
-from weft_cli.doctor import certificates
+from weft_doctor import certificates
 
 HOUR_MS = 3600_000
 PROOF = "/.well-known/acme-challenge/" + "t" * 43

@@ -6,8 +6,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from ca import operator_key
-from registry.agent_join.errors import OldServer
-from registry.agent_join.known_lineage import FILE, KnownLineage
+from registry.agent.join.errors import OldServer
+from registry.agent.join.known_lineage import FILE, KnownLineage
 from registry.catalog.tables.last_restore import with_recovery
 from registry.cluster.rivals import REMEMBER_S, Rivals
 from tests.support.control_plane.catalog import MemoryCatalog

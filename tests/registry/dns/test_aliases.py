@@ -2,7 +2,7 @@
 
 import dns.message
 
-from registry.agent_sync.dns import RemoteAnswers
+from registry.agent.sync.dns import RemoteAnswers
 from registry.catalog.tables.virtual_addresses import enable_reuse_delay
 from registry.dns.answer import AnswerOptions
 from tests.support.control_plane.agent_dns import Agent, FakeServers

@@ -17,8 +17,8 @@ from dns.rcode import NXDOMAIN
 from dns.rdatatype import AAAA, PTR, A
 from multidict import CIMultiDict
 
-from registry.agent_sync.dns import ForwardingResolver, RemoteAnswers
-from registry.agent_sync.server_client import ServerResponse
+from registry.agent.sync.dns import ForwardingResolver, RemoteAnswers
+from registry.agent.sync.server_client import ServerResponse
 from registry.catalog.state import State
 from registry.dns.answer import AnswerOptions
 from registry.dns.limits import ALIAS_HOPS_MAX, LOOKUPS_MAX

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from registry.acl.caller import UNRESTRICTED, PermissionDenied
-from registry.agent_sync import link
+from registry.agent.sync import link
 from registry.errors import NotReady
 from registry.identity.admission import Admission
 from registry.identity.errors import TokenUnknown

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from registry.agent_join.errors import JoinRefused, NameRefused
+from registry.agent.join.errors import JoinRefused, NameRefused
 from tests.support.control_plane.acl_registry import MANAGEMENT, guarded_registry
 from tests.support.control_plane.enrolment import join_text, joined
 

@@ -10,10 +10,10 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from ca.provider import private_pem
-from registry.agent_join.errors import JoinRefused, NameRefused
-from registry.agent_join.files import Membership
-from registry.agent_join.joining import request_rejoin
-from registry.agent_join.lookup import Endpoint
+from registry.agent.join.errors import JoinRefused, NameRefused
+from registry.agent.join.files import Membership
+from registry.agent.join.joining import request_rejoin
+from registry.agent.join.lookup import Endpoint
 from registry.catalog.cross_table import liveness
 from registry.catalog.old_logs import Since
 from registry.catalog.tables.members import MEMBERS, remove_agent

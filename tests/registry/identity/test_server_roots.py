@@ -8,7 +8,7 @@ import pytest
 from cryptography import x509
 
 from ca.sealing import OperatorKey
-from registry.agent_join.files import Membership
+from registry.agent.join.files import Membership
 from registry.backup.restore_checks import saved_secrets
 from registry.catalog.cross_table.cluster_secrets import set_secrets, set_server_roots
 from registry.catalog.tables.cluster_secrets import SECRETS, RootsRow

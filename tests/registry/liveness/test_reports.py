@@ -238,7 +238,7 @@ def test_failure_detector_forgets_removed_agents() -> None:
 
 @dataclass
 class LivenessSimulation:
-    """Steps of 0.1 s. Agents behave as `agent_join.keepalive` does, in what counts here."""
+    """Steps of 0.1 s. Agents behave as `agent.join.keepalive` does, in what counts here."""
 
     seed: int
     now: float = 0.0

@@ -4,8 +4,8 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from registry.agent_sync.local_log import LocalLog
-from registry.agent_sync.store import Store
+from registry.agent.sync.local_log import LocalLog
+from registry.agent.sync.store import Store
 from registry.catalog.command import Stamp
 from registry.catalog.tables.nodes import Node
 from registry.local_services.alias_permissions import permission_lookup

@@ -8,8 +8,8 @@ import orjson
 import pytest
 
 from registry.acl.caller import UNRESTRICTED
-from registry.agent_sync.local_log import LocalLog
-from registry.agent_sync.store import Store
+from registry.agent.sync.local_log import LocalLog
+from registry.agent.sync.store import Store
 from registry.catalog.command import Stamp
 from registry.catalog.tables.nodes import Node
 from registry.local_services.registrations import LocalServices

@@ -9,8 +9,8 @@ import pytest
 from registry.acl.authorizer import ALLOW_ALL, DENY_ALL, Authorizer
 from registry.acl.caller import Caller
 from registry.acl.rules import parse_rules
-from registry.agent_sync.alias_permissions import AliasPermissions
-from registry.agent_sync.tokens import TokenStore
+from registry.agent.sync.alias_permissions import AliasPermissions
+from registry.agent.sync.tokens import TokenStore
 from registry.catalog.acl_rules import WATCH_ACL
 from registry.catalog.tables.checks import CHECKS, CRITICAL, PASSING, Check, CheckDefinition
 from registry.errors import NoServers

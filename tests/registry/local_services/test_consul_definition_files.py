@@ -5,8 +5,8 @@ import os
 
 import pytest
 
-from registry.agent_sync.local_log import LocalLog
-from registry.agent_sync.store import Store
+from registry.agent.sync.local_log import LocalLog
+from registry.agent.sync.store import Store
 from registry.catalog.batches import split_into_batches
 from registry.catalog.command import Stamp
 from registry.catalog.cross_table.registrations import register

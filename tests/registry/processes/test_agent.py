@@ -11,8 +11,8 @@ import aiohttp
 import pytest
 
 from registry.acl.caller import UNRESTRICTED
-from registry.agent_sync import data_dir, reserve
-from registry.agent_sync.server_client import Trust
+from registry.agent.sync import data_dir, reserve
+from registry.agent.sync.server_client import Trust
 from registry.catalog.tables.checks import CHECKS
 from registry.catalog.tables.nodes import NODES
 from registry.catalog.tables.services import SERVICES

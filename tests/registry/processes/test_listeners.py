@@ -13,8 +13,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from registry.agent_sync.callers import DownPolicy
-from registry.agent_sync.server_client import Trust
+from registry.agent.sync.callers import DownPolicy
+from registry.agent.sync.server_client import Trust
 from registry.catalog.tables.checks import CHECKS
 from registry.identity.management import ManagementToken
 from registry.local_services.scripts import ScriptPolicy

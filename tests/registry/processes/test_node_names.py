@@ -8,8 +8,8 @@ from unittest.mock import patch
 
 import pytest
 
-from registry.agent_join.errors import JoinRefused
-from registry.agent_sync.server_client import Trust
+from registry.agent.join.errors import JoinRefused
+from registry.agent.sync.server_client import Trust
 from registry.catalog.tables.members import MEMBERS
 from registry.catalog.tables.nodes import NODES
 from registry.identity.management import ManagementToken

@@ -17,7 +17,7 @@ from structlog.testing import capture_logs
 from ca.authority import issue_leaf_for_key, new_root
 from ca.bundle import chain_to_pem, der_to_pem
 from ca.provider import private_pem
-from registry.agent_join.files import Membership
+from registry.agent.join.files import Membership
 from registry.api.http.respond import error_reply
 from registry.catalog.tables.checks import CHECKS
 from registry.catalog.tables.members import MEMBERS, remove_agent

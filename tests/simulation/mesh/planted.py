@@ -158,7 +158,7 @@ def instance_ends_with_login() -> None:
 @planted
 def sync_needs_token() -> None:
     """After its token was rotated, an agent could no longer bring an instance back into service."""
-    from registry.agent_sync.tokens import TokenStore
+    from registry.agent.sync.tokens import TokenStore
 
     _replace(TokenStore, "tokens_for_sync", lambda self, key, **_: [self.token_for_service(key)])
 

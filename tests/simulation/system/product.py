@@ -16,9 +16,9 @@ import structlog
 from .kernel import KERNEL, Process, wait_until
 from .processes import PROGRAMS
 
-ROOTS = ("weft", "ca", "registry", "sidecar", "weft_instance", "weft_cli")
+ROOTS = ("weft", "ca", "registry", "sidecar", "weft_instance", "weft_cli", "weft_doctor", "weft_migrate")
 NOT_LOADED = (
-    *("weft.pb.", "sidecar.compiled.", "weft_cli.translators", "weft_cli.migrate", "registry.compat"),
+    *("weft.pb.", "sidecar.compiled.", "weft_migrate.", "registry.compat"),
     "sidecar.telemetry.otlp_grpc",  # its library starts threads when it is imported
 )
 _LIBRARIES = ("asyncio", "aiohttp", "concurrent", "tests.simulation.grpc_stand_in")

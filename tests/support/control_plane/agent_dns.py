@@ -11,8 +11,8 @@ import dns.message
 import dns.rcode
 from multidict import CIMultiDict
 
-from registry.agent_sync.dns import ForwardingResolver, RemoteAnswers
-from registry.agent_sync.server_client import ServerResponse
+from registry.agent.sync.dns import ForwardingResolver, RemoteAnswers
+from registry.agent.sync.server_client import ServerResponse
 from registry.dns.message import Transport
 from registry.dns.resolver import Forward
 from registry.errors import NoServers

@@ -6,8 +6,8 @@ from typing import Any
 
 import grpc
 
-from registry.agent_join.files import Membership, MembershipFiles
-from registry.agent_join.joining import Joiner
+from registry.agent.join.files import Membership, MembershipFiles
+from registry.agent.join.joining import Joiner
 from registry.identity.join_text import JoinText
 from tests.support.control_plane.registry import Client
 from weft import __version__

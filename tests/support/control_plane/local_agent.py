@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from registry.agent_sync.server_client import Trust
+from registry.agent.sync.server_client import Trust
 from registry.catalog.tables.checks import CHECKS, NODE_ALIVE_ID, PASSING
 from registry.catalog.tables.members import MEMBERS
 from registry.catalog.tables.nodes import watch_node

@@ -57,7 +57,16 @@ def test_tcp_notsent_lowat_matches_kernel_constant():
 def test_only_linux_module_uses_optional_stdlib_names():
     sources = [
         it
-        for root in ("weft", "weft_cli", "weft_instance", "ca", "registry", "sidecar")
+        for root in (
+            "weft",
+            "weft_cli",
+            "weft_doctor",
+            "weft_instance",
+            "weft_migrate",
+            "ca",
+            "registry",
+            "sidecar",
+        )
         for it in (PROJECT / root).rglob("*.py")
     ]
     using = [it.name for it in sources if re.search(MISSING, it.read_text())]

@@ -1,9 +1,9 @@
 """A service manager that only keeps notes."""
 
 from weft_cli.commands import enable, enable_ports, enable_proxy, join, join_server
-from weft_cli.doctor import ports as doctor_ports
 from weft_cli.units import ports, systemd
 from weft_cli.units.state import UnitState
+from weft_doctor import ports as doctor_ports
 from weft_instance.ports import holder
 from weft_instance.ports.firewall import Closure
 

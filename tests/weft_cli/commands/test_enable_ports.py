@@ -10,9 +10,9 @@ from tests.support.refusals import id_in
 from tests.weft_cli.commands.test_enable import machine, units
 from weft.kernel.errors import EnvironmentProblem
 from weft_cli.commands import enable_ports
-from weft_cli.doctor.ports import check_ports
 from weft_cli.program import run
 from weft_cli.units import ports, records
+from weft_doctor.ports import check_ports
 from weft_instance.ports import holder
 
 __all__ = ["machine", "units"]

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.protocols.text_encodings import every_spelling, saved
 from tests.support.real_processes.dev import running_dev
-from tests.support.sources import PROJECT
+from tests.support.sources import sources
 from weft.telemetry.logs import _renderer
 from weft_cli.program import run
 
@@ -164,7 +164,9 @@ def test_commands_escape_terminal_control_sequences(weft, dev, monkeypatch):
 
 def test_commands_print_only_through_output_module():
     prints = re.compile(r"echo\(|(?<![\w.])print\(|std(out|err)\.write")
-    found = {it.name for it in (PROJECT / "weft_cli").rglob("*.py") if prints.search(it.read_text())}
+    found = {
+        it.path.name for it in sources("weft_cli", "weft_doctor", "weft_migrate") if prints.search(it.text)
+    }
     # progress.py escapes its own line.
     assert found == {"output.py", "progress.py", "program.py", "process.py"}
 

@@ -8,10 +8,10 @@ from tests.weft_cli.commands.test_enable import drop_ins, files_of, guarded, mac
 from weft.api_client.instances import remove_instance
 from weft.kernel.errors import EnvironmentProblem, Unavailable
 from weft.protocol.supervised import DRAIN_REASON
-from weft_cli.doctor.remedies import Remedies
 from weft_cli.program import run
 from weft_cli.units import proxies, records
 from weft_cli.units.settings_files import parse_env_file
+from weft_doctor.remedies import Remedies
 from weft_instance.supervisor.instance import Instance, Registration
 from weft_instance.supervisor.updates import Reply, UpdateOutcome
 

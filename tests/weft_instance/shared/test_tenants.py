@@ -15,7 +15,7 @@ from weft.kernel.saver import saver_of
 from weft.kernel.tenant import TENANT, Tenant
 from weft.kernel.troubles import TROUBLES, Fault, Part, Trouble
 from weft.telemetry.output import ByTenant
-from weft_cli.doctor.troubles import Report, check_parts
+from weft_doctor.troubles import Report, check_parts
 from weft_instance.shared import overload
 from weft_instance.shared.carried_state import NAMES
 from weft_instance.supervisor import mesh_discovery

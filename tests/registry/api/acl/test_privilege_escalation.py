@@ -14,7 +14,7 @@ import pytest
 
 from ca.sealing import NONCE_BYTES
 from registry.acl.templates import GLOBAL_MANAGEMENT_ID
-from registry.agent_sync.server_client import Trust
+from registry.agent.sync.server_client import Trust
 from registry.api.http.permission import ACL_READ, ACL_WRITE, KEYRING_WRITE, OPERATOR_READ, OPERATOR_WRITE
 from registry.api.routes import ROUTES
 from registry.catalog.cross_table.acl import set_acl

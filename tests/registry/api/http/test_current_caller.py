@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from registry.agent_sync import callers
-from registry.agent_sync.callers import DownPolicy
-from registry.agent_sync.server_client import ServerResponse, Trust
+from registry.agent.sync import callers
+from registry.agent.sync.callers import DownPolicy
+from registry.agent.sync.server_client import ServerResponse, Trust
 from registry.errors import NoServers
 from registry.limits.guard import Limits
 from registry.processes.agent import AgentProcess, AgentSettings

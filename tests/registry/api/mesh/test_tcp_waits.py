@@ -8,11 +8,11 @@ from tests.registry.api.mesh.test_traffic import watched
 from tests.support.control_plane.canary_steps import step_of
 from tests.support.control_plane.experiments import start
 from weft.pb.mesh.v1.observe_pb2 import Waits
-from weft_cli.doctor.calls import has_outage
 from weft_cli.views.figures_table import Page
 from weft_cli.views.graph import render_graph, to_dot
 from weft_cli.views.graph_svg import to_svg
 from weft_cli.views.top import render_screen
+from weft_doctor.calls import has_outage
 
 
 @pytest.fixture

@@ -1,0 +1,3 @@
+"""Points commands at a fake registry."""
+
+from tests.weft_cli.conftest import fake  # noqa: F401

@@ -1,0 +1,1 @@
+"""The command `weft migrate`, which `weft_cli/program.py` finds by name."""
