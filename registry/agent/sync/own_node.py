@@ -19,6 +19,7 @@ from .anti_entropy import AntiEntropy
 from .server_client import ServerClient
 
 SYNC_TIMEOUT_S = 3.0  # the longest wait for a sync, in case a server hangs; it normally takes milliseconds
+_ABOUT_OWN_NODE = ("/v1/agent/members", "/v1/impact/instances", "/v1/mesh/enforcement")
 _CHECK_LISTS = ("checks", "nodechecks")
 
 
@@ -57,8 +58,8 @@ class OwnNode:
 
 
 def add_node_to_query(node: str, path: str, target: str) -> str:
-    """Replaces `near=_agent` by the node's name. Also adds the name to member lists and prepared queries."""
-    asks_node = path == "/v1/agent/members" or (path.startswith("/v1/query/") and path.endswith("/execute"))
+    """Replaces `near=_agent` by the node's name. Also adds the name where the answer depends on it."""
+    asks_node = path in _ABOUT_OWN_NODE or (path.startswith("/v1/query/") and path.endswith("/execute"))
     if not asks_node and "_agent" not in target and "%" not in target:
         return target
     raw_path, _, query = target.partition("?")

@@ -40,6 +40,8 @@ async def session(client, body=None):
         ("/v1/catalog/nodes?near=_agent&filter=a+%3D%3D+b", "/v1/catalog/nodes?near=a%26b&filter=a+%3D%3D+b"),
         ("/v1/catalog/nodes?%6Eear=%5Fagent", "/v1/catalog/nodes?near=a%26b"),
         ("/v1/catalog/nodes?near=_agents", "/v1/catalog/nodes?near=_agents"),
+        ("/v1/impact/instances?id=web", "/v1/impact/instances?agent-node=a%26b&id=web"),
+        ("/v1/mesh/enforcement?deregistered=web", "/v1/mesh/enforcement?agent-node=a%26b&deregistered=web"),
         ("/v1/kv/a%2Fb", "/v1/kv/a%2Fb"),
         ("/v1/query/q/execute?agent-node=x", "/v1/query/q/execute?agent-node=a%26b&agent-node=x"),
     ],
