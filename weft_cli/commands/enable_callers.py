@@ -19,9 +19,13 @@ def check_removal(records: Sequence[Record], accept: Sequence[str]) -> None:
         _check(client_of(records[0]), {"id": [record.id for record in records], "accept": accept})
 
 
-def check_labels(api: ApiClient, old: Record, new: Instance, accept: Sequence[str]) -> None:
+def check_labels(
+    api: ApiClient, old: Record, new: Instance, accept: Sequence[str], others: Sequence[Record] = ()
+) -> None:
+    """`others` are about to get the same labels."""
     meta = [f"{key}={value}" for key, value in new.meta]
-    query = {"id": old.id, "stays": "", "tag": new.tags, "meta": meta, "accept": accept}
+    ids = [record.id for record in (old, *others)]
+    query = {"id": ids, "stays": "", "tag": new.tags, "meta": meta, "accept": accept}
     _check(api.fresh_copy(TIMEOUT_S), query)
 
 

@@ -28,7 +28,9 @@ def set_version(record: Record, version: str, accept: Sequence[str]) -> bool:
         tags = tuple(stored.get("WEFT_TAG", "").split())
         meta = tuple((versions.stored_meta(key) | {versions.META_KEY: version}).items())
         labeled = Instance(record.service, record.id, tags=tags, meta=meta)
-        enable_callers.check_labels(enable_maintenance.client_of(record), record, labeled, accept)
+        siblings = (other for other in records.of_service(record.service, "") if other.key != key)
+        waiting = [other for other in siblings if versions.pending(other.key) == version]
+        enable_callers.check_labels(enable_maintenance.client_of(record), record, labeled, accept, waiting)
     if record.unit:
         application.attach(key, record.unit)  # the drop-in of 0.6.0 does not switch versions
     has_changed = versions.set_next(key, version)
@@ -44,6 +46,7 @@ def with_deployed(record: Record | None, meta: dict[str, str]) -> dict[str, str]
     if record is None or not (version := versions.deployed(record.key)):
         return meta
     if meta.get(versions.META_KEY, version) != version:
-        remedy = f"to let --meta set it, first run: weft enable {record.service} --version ''"
+        name = record.service if record.key == record.service else f"{record.service} --id {record.id}"
+        remedy = f"to let --meta set it, first run: weft enable {name} --version ''"
         say(f"{record.id} keeps the version {version} of its last deploy; {remedy}", err=True)
     return meta | {versions.META_KEY: version}

@@ -96,7 +96,7 @@ def await_service(service: str, instance_id: str) -> None:
         )
     for record in chosen:
         name = record.id if instance_id or len(chosen) > 1 else service
-        if version := versions.pending(record.key):
+        if version := _await_version(record):
             raise EnvironmentProblem(f"{name} does not run the version {version} yet; restart its unit")
         reply = _repeat(systemd.SIDECAR_STATE / record.key, Request(Step.ADMIT), START_S, ADMIT_S)
         if reply.waits_for:
@@ -105,6 +105,16 @@ def await_service(service: str, instance_id: str) -> None:
             raise EnvironmentProblem(f"{name} is healthy, but {describe_unserved(service, reply.unserved)}")
         if reply.unrouted:
             say(f"{name} is healthy, but gets no calls: {reply.unrouted}", err=True)
+
+
+def _await_version(record: records.Record) -> str:
+    """Waits while systemd is about to start the application. Returns the version that is still pending."""
+    ends = time.monotonic() + ADMIT_S
+    while versions.pending(record.key) and time.monotonic() < ends:
+        if not (record.unit and systemd.show(record.unit, "Job")):
+            break
+        time.sleep(POLL_S)
+    return versions.pending(record.key)
 
 
 @command.command()

@@ -10,8 +10,11 @@ from weft.protocol.ports import split_port, without_port
 from ...acl.access import Access
 from ...catalog.schema import new_draft
 from ...catalog.state import State
+from ...catalog.tables.config_entries import get_config
 from ...catalog.tables.services import SERVICES, SERVICES_BY_NAME, Service, sidecars_of
+from ...catalog.versions import versions_in_mesh
 from ...changes.access.finding import States
+from ...config_entries.canary import ServiceCanary
 from ...measurements.flows import Flow, Steps
 from ...measurements.report_interval import period_s
 from ...mesh.access import guards_between
@@ -49,8 +52,9 @@ _META = parameters.texts("meta", "`KEY=VALUE`. May be repeated.")
 async def check(call: Call) -> Reply:
     """Check that a service keeps a destination without some instances.
 
-    It changes nothing. The answer is 409 if calls of the last ten minutes would find no instance, unless
-    `accept` fits. Callers that have left the catalog, or are denied now, do not count.
+    It changes nothing. The answer is 409 if calls of the last ten minutes would find no instance, or only
+    a version that a canary has rolled back, unless `accept` fits.
+    Callers that have left the catalog, or are denied now, do not count.
     """
     before = call.parts.log.view()
     rows = [
@@ -64,10 +68,10 @@ async def check(call: Call) -> Reply:
     cut = await compute_in_slices(_cut_flows(states, flows, rows, call.parts.default_allow))
     may = call.caller.may
     findings = [
-        f"calls from {source} to {destination} would find no instance"
+        f"calls from {source} to {destination} would {harm}"
         if can_read.mesh_service(may, source) and can_read.mesh_service(may, destination)
-        else "calls of another service would find no instance"
-        for source, destination in cut
+        else f"calls of another service would {harm}"
+        for source, destination, harm in cut
     ]
     labels = _STAYS.of(call.query), sorted(_TAGS.of(call.query)), sorted(_META.of(call.query))
     facts = [labels, *((row.instance_key, row.indexes.create) for row in rows)]
@@ -91,20 +95,33 @@ def _state_after(call: Call, state: State, rows: Collection[Service]) -> State:
 
 def _cut_flows(
     states: States, flows: Collection[Flow], rows: Collection[Service], default_allow: bool
-) -> Steps[list[tuple[str, str]]]:
+) -> Steps[list[tuple[str, str, str]]]:
     services = {row.name for row in rows}
-    verdicts = dict[str, bool]()
-    cut = set[tuple[str, str]]()
+    verdicts = dict[str, str]()
+    cut = set[tuple[str, str, str]]()
     for flow in flows:
         destination = without_port(flow.destination)
         if not services.isdisjoint(_reached_by(flow)) and _still_calls(states.after, flow, default_allow):
             if destination not in verdicts:
-                had, has = (has_destination(state, destination) for state in states)
-                verdicts[destination] = had > has
+                verdicts[destination] = _harm(states, destination)
             if verdicts[destination]:
-                cut.add((flow.source, destination))
+                cut.add((flow.source, destination, verdicts[destination]))
         yield
     return sorted(cut)
+
+
+def _harm(states: States, service: str) -> str:
+    if has_destination(states.before, service) and not has_destination(states.after, service):
+        return "find no instance"
+    if _has_only_rejected(states.after, service) and not _has_only_rejected(states.before, service):
+        return "find only a version that was rolled back"
+    return ""
+
+
+def _has_only_rejected(state: State, service: str) -> bool:
+    canary = get_config(state, ServiceCanary.KIND, service)
+    rejected = set(canary.losers) & set(canary.state.rejected) if isinstance(canary, ServiceCanary) else set()
+    return rejected.issuperset(versions_in_mesh(state, service).values()) and bool(rejected)
 
 
 def _reached_by(flow: Flow) -> Iterator[str]:

@@ -107,6 +107,9 @@ class Rollback:
         return True
 
     async def reverse(self, why: Finding, move: Move, callers: Collection[str]) -> bool:
+        state = self._writer.view()
+        if self._canary.version and not any(place.can_serve(state) for place in move.destinations):
+            return True  # the rejected version takes the calls already, as the last resort
         reason = f"{A_PERSON_MUST_DECIDE}: the rollback was put back, as {worse_at(why)}"
         await self._stay(reason, why)
         return True

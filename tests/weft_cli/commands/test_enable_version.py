@@ -3,7 +3,7 @@
 import pytest
 
 from tests.weft_cli.commands.test_enable import machine, units
-from weft_cli.commands import unit
+from weft_cli.commands import enable_callers, unit
 from weft_cli.program import run
 from weft_cli.units import systemd, versions
 from weft_instance.supervisor.updates import Reply, Step, UpdateOutcome
@@ -42,6 +42,23 @@ def test_version_waits_for_the_applications_start(told, capsys):
     assert run(START) == run(START) == run(["unit", "await-service", "web"]) == 0
     assert versions.stored_meta("web") == {"team": "it's us", "version": "1.4.2"}
     assert len(told) == 1 and "version=1.4.2" in told[0] and "team=" in told[0]
+
+
+def test_await_service_waits_for_a_start_that_is_queued(told, units, monkeypatch):
+    assert run(DEPLOY) == 0
+    units.properties["shop.service", "Job"] = "17"
+    monkeypatch.setattr(unit.time, "sleep", lambda _: run(START))
+    assert run(["unit", "await-service", "web"]) == 0
+
+
+def test_check_of_the_last_destination_counts_instances_that_wait_for_the_same_version(told, monkeypatch):
+    asked = []
+    for name, port in ("a", 81), ("b", 82), ("c", 83):
+        assert run(["enable", "api", f"--id={name}", f"--port={port}", f"--unit={name}"]) == 0
+    monkeypatch.setattr(enable_callers, "_check", lambda _, query: asked.append(query["id"]))
+    for name, version in ("a", "2"), ("b", "3"), ("c", "3"):
+        assert run(["enable", "api", f"--id={name}", f"--version={version}"]) == 0
+    assert asked == [["a"], ["b"], ["c", "b"]]
 
 
 @pytest.mark.parametrize(("name", "value"), [("ActiveState", "active"), ("MainPID", "42")])

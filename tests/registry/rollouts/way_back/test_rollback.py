@@ -80,6 +80,29 @@ async def test_canary_returns_to_its_step_if_rollback_made_things_worse(shop, af
     assert ("service-splitter" in [entry["Kind"] for entry in await shop.get("entries")]) == bool(expected[1])
 
 
+async def rolled_back_by_version(shop):
+    await shop.apply(entry("resolver"))
+    shop.registry.canaries._monotonic = lambda: shop.now
+    await shop.told("PUT", "/v1/config", entry("canary", Version="v2", Steps=[50, 100], Interval="1h"))
+    await run_canary(shop, 2, lambda: None)
+    phase, *_ = await run_canary(shop, 5, lambda: shop.both(SOME_BAD, target="canary-v2.orders"))
+    assert phase == "rolled-back"
+
+
+async def test_rollback_stays_if_the_rejected_version_fails_as_the_last_resort(shop):
+    await rolled_back_by_version(shop)
+    await stop(shop, "v1")
+    assert (await run_canary(shop, 40, lambda: shop.both(BAD)))[:2] == ("rolled-back", 0)
+
+
+@pytest.mark.parametrize(("version", "status"), [("v2", 409), ("v3", 200)])
+async def test_last_good_instance_does_not_get_the_rejected_version(shop, version, status):
+    await rolled_back_by_version(shop)
+    await shop.run(5, lambda: shop.both(GOOD))
+    answer = await shop.call("GET", f"/v1/impact/instances?id=orders-2&stays&meta=version={version}")
+    assert answer[0] == status and ("was rolled back" in str(answer[-1])) == (status == 409)
+
+
 @pytest.mark.parametrize(("is_silent", "phase"), [(False, "rolled-back"), (True, "paused")])
 async def test_old_version_without_agent_is_known_to_serve_while_its_sidecar_answers(shop, is_silent, phase):
     await start_canary(shop)
