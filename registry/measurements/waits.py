@@ -16,7 +16,7 @@ from .flows import TOTAL_MAX, Flow, Pair, Reports, Steps, sum_batches
 from .history import HOUR_S, PAIRS_MAX
 from .tally import LONG_WAIT, WAIT, Part, Tally
 
-FIRST_INTERVALS = 3  # of 10 s; an edge has no past before it has had waits in so many
+FIRST_INTERVALS = 3  # of 10 s; an edge has a past once so many have begun since its first wait
 FACTOR = 3  # over so many times the usual number of blocked connections are unusual
 RISE_WEIGHT = 0.01  # a rise from nothing is unusual for 7 minutes
 FALL_WEIGHT = 0.002  # a fall to nothing leaves the old number usual for 90 minutes
@@ -43,13 +43,14 @@ def sum_waits(reports: Reports, span_s: float) -> Steps[dict[Pair, Waits]]:
 
 class _Usual(NamedTuple):
     blocked: float
-    intervals: int
+    first_interval: int
     at_s: float
 
 
 class UsualWaits:
     def __init__(self) -> None:
         self._usual: dict[Pair, _Usual] = {}
+        self._intervals = 0
 
     def add_to(self, flows: Sequence[Flow], waits: Mapping[Pair, Waits]) -> Steps[list[Flow]]:
         """Returns the flows with the figures of their waits."""
@@ -71,17 +72,21 @@ class UsualWaits:
 
     def _is_unusual(self, pair: Pair, blocked: float) -> bool:
         usual = self._usual.get(pair)
-        return usual is not None and usual.intervals >= FIRST_INTERVALS and blocked > FACTOR * usual.blocked
+        return usual is not None and self._has_past(usual) and blocked > FACTOR * usual.blocked
+
+    def _has_past(self, usual: _Usual) -> bool:
+        return self._intervals - usual.first_interval >= FIRST_INTERVALS
 
     def record(self, blocked_by_pair: Mapping[Pair, float], at_s: float) -> Steps[None]:
         """Learns from one 10 s interval."""
         for pair, blocked in blocked_by_pair.items():
-            old = self._usual.get(pair, _Usual(0.0, 0, at_s))
-            if old.intervals or len(self._usual) < PAIRS_MAX:
-                rise_weight = RISE_WEIGHT if old.intervals >= FIRST_INTERVALS else 1
+            old = self._usual.get(pair, _Usual(0.0, self._intervals, at_s))
+            if pair in self._usual or len(self._usual) < PAIRS_MAX:
+                rise_weight = RISE_WEIGHT if self._has_past(old) else 1
                 weight = rise_weight if blocked > old.blocked else FALL_WEIGHT
                 self._usual[pair] = _Usual(
-                    old.blocked + weight * (blocked - old.blocked), old.intervals + 1, at_s
+                    old.blocked + weight * (blocked - old.blocked), old.first_interval, at_s
                 )
             yield
+        self._intervals += 1
         self._usual = {pair: usual for pair, usual in self._usual.items() if at_s - usual.at_s < HOUR_S}

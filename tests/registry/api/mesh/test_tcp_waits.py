@@ -99,6 +99,13 @@ async def test_one_blocked_connection_ranks_its_edge_first_without_an_alarm(mesh
     assert await first_row(mesh) == ["orders", "db", "ok"]
 
 
+async def test_lock_shows_in_a_pool_that_has_been_quiet_since_its_start(mesh, orders):
+    await mesh.runs(1, (orders, pool(5)))
+    await mesh.runs(90, (orders, told(to("db", open=10))), period_s=10)
+    await mesh.runs(3, (orders, blocked(5, answered=0)))
+    assert await state(mesh) == ("degraded", 5)
+
+
 async def test_queries_that_time_out_within_a_second_block_connections_too(mesh, orders):
     await mesh.runs(40, (orders, pool()))
     await mesh.runs(30, (orders, pool(8, seconds=0.5, long_ms=4000)))
