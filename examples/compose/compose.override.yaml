@@ -29,7 +29,8 @@ services:
       - |
         set -o pipefail
         token() {  # SERVICE [UID]: keeps a token that works, and otherwise makes one
-          cd "/mesh/$$1" && install -m 444 "$$WEFT_CACERT" ca.pem
+          cd "/mesh/$$1"
+          install -m 444 "$$WEFT_CACERT" ca.pem
           if ! weft acl token read --token-file token &>/dev/null; then
             weft acl token create --service-identity "$$1" --description "$$1 in compose" --format json |
               sed -n 's/.*"SecretID": "\(.*\)".*/\1/p' | install -m 400 /dev/stdin token.new
