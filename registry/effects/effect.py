@@ -11,6 +11,7 @@ from ..catalog.tables.acl_roles import ROLES
 from ..catalog.tables.acl_tokens import TOKENS
 from ..catalog.tables.config_entries import CONFIG_ENTRIES
 from ..catalog.tables.credentials import CREDENTIALS
+from ..catalog.tables.holders import places_of_token
 from ..catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, SERVICE_INTENTIONS, Intention
 from ..catalog.tables.leaves import LEAVES, service_leaf_key
 from ..catalog.tables.losses import ANY, Loss, bounded
@@ -19,7 +20,7 @@ from ..catalog.tables.members import MEMBERS, MEMBERS_BY_ACCESSOR
 from ..catalog.tables.peerings import PEERINGS, established_peer
 from ..catalog.tables.revocations import REVOCATIONS
 from ..catalog.tables.roots import ROOTS, active_root
-from ..catalog.tables.services import get_instance
+from ..catalog.tables.services import SERVICES, get_instance
 from ..changes.access.compare import access_changes, entry_gains
 from ..changes.access.finding import Finding, Level, States
 from ..discovery_chain.chain import EntryKey
@@ -89,6 +90,7 @@ def find_effect(
         for accessor in narrowed:
             text = "this ends the token" if accessor in ended else "this takes rights from the token"
             losses.append(_of_acl(text, accessor))
+        losses += yield from _collect(_stranded_instances(states, rights, narrowed))
     revoked = yield from _collect(_revoked_services(states))
     ends = yield from _collect(chain(_ended_instances(states), _ended_agents(states)))
     loss = Loss(frozenset(services), bounded(revoked), bounded(tokens), frozenset(peers))
@@ -185,6 +187,18 @@ def _ended_instances(states: States) -> Iterator[Finding | None]:
     for old, new in changed_rows(states, CREDENTIALS):
         if old and not new and get_instance(states.before, old.instance_key):
             yield Finding(Level.WARNING, "this ends the instance", old.instance_key, right="node")
+        yield None
+
+
+def _stranded_instances(
+    states: States, rights: RightsComparison, narrowed: Iterable[str]
+) -> Iterator[Finding | None]:
+    text = "this takes the right to its service from the token of the instance"
+    for accessor in narrowed:
+        for place in sorted(places_of_token(states.after, accessor)):
+            row = states.after[SERVICES].get(place)
+            if row and not row.connects_to and rights.loses_service(accessor, row.name):
+                yield Finding(Level.STRICTER, text, row.instance_key, right="node")
         yield None
 
 

@@ -82,6 +82,19 @@ class RightsComparison:
             for row in self._before[IMPORTED_ACL].prefix((consent.peer, TOKEN)):
                 yield qualified(row.id, row.peer) if is_lower or row.id in blocked else None
 
+    def loses_service(self, accessor: str, service: str) -> bool:
+        """Whether a token that stays may no longer register the service."""
+
+        def may_write(state: State) -> bool | None:
+            if not (token := get_token(state, accessor)):
+                return None
+            policies = map(self._parse, _texts(state, token.grants))
+            return Authorizer(policies, default_allow=self._default_allow).allows(
+                "service", service, Access.WRITE
+            )
+
+        return (may_write(self._before), may_write(self._after)) == (True, False)
+
     def peers_with_wider_copies(self, narrowed: Iterable[str]) -> Iterator[str | None]:
         """Yields the peers that may go on granting what a shared role, or one of these tokens, has lost."""
         if not len(self._before[PEERINGS]):

@@ -117,6 +117,14 @@ def failure_origins(graph: Graph) -> Iterator[str]:
         )
 
 
+def sick_without_calls(graph: Graph) -> Iterator[str]:
+    """No edge tells of these services."""
+    called = {edge["Destination"] for edge in graph["Edges"]}
+    for service in sorted(filter(is_unhealthy, graph["Services"]), key=state_rank):
+        if service["Name"] not in called:
+            yield f"{service['State']}: {service['Name']}: {service['Why']}"
+
+
 def format_operation(service: GraphService) -> str:
     return f"in {service['FailingOperation']}" if service["FailingOperation"] else ""
 

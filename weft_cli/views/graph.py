@@ -23,6 +23,7 @@ from .figures import (
     format_window,
     is_unhealthy,
     refused_hosts,
+    sick_without_calls,
     state_rank,
     table_cells,
 )
@@ -133,7 +134,7 @@ def render_graph(graph: ShownGraph, page: Page) -> Text:
     title = f"{window} at {graph['At']}" if "At" in graph else f"calls of the last {window}"
     tree = render_table(page, [title], _COLUMNS, [_row(line) for line in tree_lines(graph)], spare=_BAR)
     sick = sorted(filter(is_unhealthy, graph["Edges"]), key=state_rank)
-    notes = [(origin, "bold red") for origin in failure_origins(graph)]
+    notes = [(origin, "bold red") for origin in (*failure_origins(graph), *sick_without_calls(graph))]
     for edge in sick:
         text = f"{edge['State']}: {edge['Source']} ▶ {edge['Destination']}: {edge['Why']}"
         notes.append((text, STATE_COLOURS.get(edge["State"], "")))

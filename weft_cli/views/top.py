@@ -29,6 +29,7 @@ from .figures import (
     format_window,
     is_unhealthy,
     refused_hosts,
+    sick_without_calls,
     state_rank,
     table_cells,
     unusual_waits,
@@ -108,7 +109,7 @@ def render_screen(
         None, dict.fromkeys((trouble, *graph["Notes"], *(service["Notes"] if service else ())))
     ):
         lines += page.wrap_text(note, "yellow")
-    sections = [_text_section(page, [*failure_origins(graph)], "bold red")]
+    sections = [_text_section(page, [*failure_origins(graph), *sick_without_calls(graph)], "bold red")]
     sick = {row["Name"] for row in graph["Services"] if row["FailingSince"]}
     orders = _ORDERS | {"state": partial(_worst_first, sick)}
 

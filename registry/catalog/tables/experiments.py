@@ -151,8 +151,9 @@ def _apply_start_experiment(draft: Draft, command: experiment_pb2.StartExperimen
 def _check_duration(row: Experiment) -> None:
     minimum = row.started_ms
     maximum = row.started_ms + EXPERIMENT_MS_MAX
+    refuse_unless(minimum < row.ends_ms, "Duration: too short; the experiment would be over before it starts")
     refuse_unless(
-        minimum < row.ends_ms <= maximum,
+        row.ends_ms <= maximum,
         f"Duration: an experiment ends by itself within {EXPERIMENT_MS_MAX // 3_600_000} hours",
     )
 

@@ -47,11 +47,16 @@ _EXPIRY = Expiry(
 
 def obtained_by_token(state: State, accessor_id: str, *, only_holders: bool = False) -> list[str]:
     """Lists what the token's revocation ends: instance keys, then `service/<name>` for leaves."""
-    instances = {*_registered_by(state, accessor_id), *_credentials_of(state, accessor_id)}
+    instances = places_of_token(state, accessor_id)
     if only_holders:
         instances -= without_credential(state, accessor_id)
     leaves = {row.instance_key for row in _leaves_of_token(state, accessor_id)}
     return instance_names(state, instances) + sorted(leaves)
+
+
+def places_of_token(state: State, accessor_id: str) -> set[Place]:
+    """Returns the instances that the token has registered, or obtained a credential for."""
+    return {*_registered_by(state, accessor_id), *_credentials_of(state, accessor_id)}
 
 
 def adopted_from_token(state: State, accessor_id: str) -> list[str]:

@@ -102,7 +102,7 @@ def test_running_experiment_names_are_unique(world: MemoryCatalog) -> None:
         (experiment("exp1", "a/b"), "Service"),
         (experiment("exp1", "orders", "error-rate"), "write error-rate>5%"),
         (experiment("exp1", "orders", *["p99>1s"] * 9), "8 conditions"),
-        (experiment(ends="2001-09-09T01:46:40Z"), "ends by itself within 24 hours"),
+        (experiment(ends="2001-09-09T01:46:40Z"), "too short"),
         (experiment(ends="2001-09-11T01:46:40Z"), "ends by itself within 24 hours"),
         (replace(experiment(), fault=b"{"), "unexpected end of data"),
         (replace(experiment(), fault=experiment().fault.replace(b":503", b": 503")), "canonical"),

@@ -42,6 +42,12 @@ def texts(document: Any) -> list[str]:
     return [line.text for line in tree_lines(document)]
 
 
+def test_service_that_is_down_is_named_also_without_calls() -> None:
+    document = graph(idle=("a", "b"))
+    document["Services"][1] |= {"State": "down", "Why": "no instance passes"}
+    assert "down: b: no instance passes" in render_graph(document, Page()).plain
+
+
 def test_tree_lists_callees_under_callers_busiest_first() -> None:
     found = texts(
         graph(edge("web", "stock", 3), edge("web", "orders"), edge("orders", "ledger"), down=("stock",))

@@ -81,7 +81,9 @@ function edit(page, { Node, Services, ModifyIndex: cas }) {
     const Add = lines(values.services);
     const json = { Add, Remove: Services.filter((service) => !Add.includes(service)) };
     const written = await write("PUT", path`operator/machine/${Node}`, { query: { cas, ...override }, json });
-    announce(`Saved the list of ${Node}`, written);
+    const stays = written.Result.WorkingTokens?.length > 0;
+    const doubt = stays ? "an instance with a token of its own can register again" : undefined;
+    announce(`Saved the list of ${Node}`, written, doubt);
     await page.refresh();
   };
   const hint =

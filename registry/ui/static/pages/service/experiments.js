@@ -24,10 +24,12 @@ export default async function experiments({ page, name, body, rights }) {
     await dialog(
       `Inject a fault into ${name}`,
       "Start",
-      (values, override) => {
-        const query = { numbered: !values.name.trim(), shown: "none", ...override };
+      async (values, override) => {
+        const query = { numbered: !values.name.trim(), shown: "none", effect: true, ...override };
         const json = experimentOf(name, values);
-        return send("PUT", "mesh/chaos/experiment", { query, json }).catch(offerOverride("Start anyway"));
+        const sent = send("PUT", "mesh/chaos/experiment", { query, json });
+        const { Changed, Result } = await sent.catch(offerOverride("Start anyway"));
+        if (!Changed) toast(`${Result.Name} injects the same fault already.`, "warn");
       },
       fields(name),
     );
