@@ -1,4 +1,4 @@
-"""The steps of docs/guides/ingress.md with real processes, curl and h2load."""
+"""An ingress gateway, from the example entries, with real processes, curl and h2load."""
 
 import subprocess
 
