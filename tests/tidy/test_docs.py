@@ -122,7 +122,7 @@ def test_the_readme_names_the_test_command_that_ci_runs() -> None:
 
 
 def test_every_command_is_named_in_the_reference() -> None:
-    text = (PROJECT / "docs" / "reference" / "cli.md").read_text()
+    text = (PROJECT / "docs" / "reference" / "flags.md").read_text()
     for name in COMMANDS:
         assert f"weft {name}" in text
 

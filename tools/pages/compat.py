@@ -22,17 +22,13 @@ INTRO = """\
 
 Consul's clients work unchanged with the endpoints that Weft serves. `make pages`
 generates this page from the route table and the [known differences](#differences-from-consul).
-[HTTP API](http-api.md) has the parameters, rights and fields of each endpoint.
 
 - The tenancy parameters `ns`, `partition` and `sameness-group` must be empty or `default`.
-- `peer` selects [imported services](imported-services.md) in catalog and health reads.
 - `?filter=` takes Consul's expressions. Regular expressions use RE2.
 - `?near` sorts by the coordinates that clients report to `/v1/coordinate/update`. Neither it nor a prepared
   query's `Near` supports `_ip`.
 - Servers treat `?cached` as a plain read.
-- An unknown `dc` returns 500 `No path to datacenter`.
 - `PUT /v1/catalog/register?credential` also creates the instance's credential.
-- The name of a service outside the mesh may contain `/`.
 - `/v1/agent/self` names the version of Consul whose API is served. `Config.WeftVersion` is Weft's own.
 - Catalog and health find services and nodes in any letter case. Unlike in Consul, `web` and `Web` stay two
   services where both are registered, and names in the mesh must match exactly.
@@ -44,7 +40,6 @@ generates this page from the route table and the [known differences](#difference
   durations of a JWT provider as nanoseconds. Other durations are text.
 - `proxy-defaults` needs `mesh:read`, or `service:write` on any service. Consul lets everybody read it.
 - A check of `:80`, `0.0.0.0` or `[::]` means loopback only if it was registered on that machine.
-- `Proxy.Expose.Paths` works with Envoy. Weft's sidecar ignores it.
 - The `consul` program works with Weft, and so does [`weft consul`](consul-command.md) in its place.
   `consul snapshot` saves and restores Weft's archives, and version 1.7.3 inspects them. Neither product
   restores the other's. Never give Weft's archive to a Consul server: version 1.7.3 crashes on it.
@@ -55,9 +50,9 @@ generates this page from the route table and the [known differences](#difference
 ## At an agent
 
 - A registration reaches the servers shortly after the response. Requests through that agent see it at once.
-- A session at an agent that has not joined has no `serfHealth` check. It ends by its TTL or its other checks.
-- SIGTERM does not make an agent leave, as with Consul's `leave_on_terminate = false`. Its sessions end about
-  15 s later, unless it returns. `/v1/agent/leave` ends them at once.
+- A session at an agent that has not joined has no `serfHealth` check. Its TTL and other checks still apply.
+- SIGTERM does not make an agent leave, as with Consul's `leave_on_terminate = false`. Its sessions are
+  invalidated about 15 s later, unless it returns. `/v1/agent/leave` invalidates them at once.
 - An agent applies an event's service and tag filters when it first lists the event, and a server at every
   list. Consul applies them when the event arrives. An agent also lists events from before its start.
 
@@ -72,6 +67,14 @@ generates this page from the route table and the [known differences](#difference
 
 A query returns at once if its `index` is already below the read's. Spring Cloud relies on this and on the
 third row, because it watches its prefixes in turn.
+
+## Endpoints
+
+Weft serves the endpoints of the [HTTP API](http-api.md) in full, unless this table says otherwise. The table
+also has Consul's internal endpoints, which that reference omits.
+
+| Endpoint | Served | Notes |
+|---|---|---|
 """
 
 DIFFERENCES_INTRO = """
@@ -100,6 +103,8 @@ The test runs with ACLs, and it leaves out what depends on timing. So these diff
 
 
 ACCESS = """
+## Access control
+
 The rules of policies and their precedence are Consul's. The default policy `allow` covers less:
 
 | Without a matching rule | Consul's `allow` | Weft's `allow` |
@@ -127,7 +132,6 @@ class Group(NamedTuple):
 
     title: str
     endpoints: tuple[str, ...]
-    about: str = ""
 
 
 GROUPS = (
@@ -266,7 +270,6 @@ GROUPS = (
             "GET /v1/acl/tokens",
             "POST /v1/internal/acl/authorize",
         ),
-        ACCESS,
     ),
     Group(
         "Operator",
@@ -299,7 +302,7 @@ NOTES: dict[str, str] = {
     "/v1/agent/check/register": "no Docker checks; scripts where `--enable-script-checks` allows them",
     "/v1/agent/force-leave/:node": "a silent agent's node; servers: `weft operator raft remove-peer`",
     "/v1/agent/join/:address": "there is no gossip: succeeds for a member's address, otherwise 400",
-    "/v1/agent/leave": "ends the process: a server stays a member, an agent takes its node away",
+    "/v1/agent/leave": "stops the process: a server stays a member, an agent deregisters its node",
     "/v1/agent/monitor": "what the process logs (`--log-level`); `seconds` bounds it",
     "/v1/agent/host": "memory, processors, host and root disk only",
     "/v1/agent/members": "servers, and agents that have joined; there is no gossip",
@@ -327,21 +330,25 @@ REASONS: dict[str, str] = {
 
 
 class Row(NamedTuple):
-    method: str
+    methods: str
     path: str
     served: str
     note: str
 
 
 def rows(group: Group) -> list[Row]:
-    """One for each method."""
+    """One for each path, or two if only some of its methods are served."""
     found = []
     for line in group.endpoints:
         methods, path = line.split(" ")
-        for method in methods.split(","):
-            served = route_of(method, path)
-            note = (NOTES if served else REASONS).get(path, "")
-            found.append(Row(method, path, ("partial" if note else "yes") if served else "no", note))
+        served = [method for method in methods.split(",") if route_of(method, path)]
+        absent = [method for method in methods.split(",") if method not in served]
+        if served:
+            found.append(
+                Row(", ".join(served), path, "partial" if path in NOTES else "yes", NOTES.get(path, ""))
+            )
+        if absent:
+            found.append(Row(", ".join(absent), path, "no", REASONS.get(path, "")))
     return found
 
 
@@ -386,12 +393,21 @@ def unlisted() -> list[str]:
     return sorted({route.path for route in ROUTES} - listed - ours)
 
 
+def needs_mention(row: Row) -> bool:
+    """Whether the page lists an endpoint: it is not served in full, or the HTTP API's pages omit it."""
+    return row.served != "yes" or row.path.startswith("/v1/internal/")
+
+
 def page() -> str:
     """The whole page."""
     parts = [INTRO]
     for group in GROUPS:
-        parts.append(f"\n## {group.title}\n{group.about}\n| Endpoint | Served | Notes |\n|---|---|---|\n")
-        parts.extend(f"| {row.method} `{row.path}` | {row.served} | {row.note} |\n" for row in rows(group))
+        parts.extend(
+            f"| {row.methods} `{row.path}` | {row.served} | {row.note} |\n"
+            for row in rows(group)
+            if needs_mention(row)
+        )
+    parts.append(ACCESS)
     parts.append(DIFFERENCES_INTRO)
     for title, why, known in DIFFERENCES:
         parts.append(f"\n### {title}\n\n{why}\n\n| What | Consul 1.7.3 | Weft |\n|---|---|---|\n")

@@ -1,4 +1,4 @@
-"""The tables of the guide say what the matrix asserts. `pytest --rewrite` writes them."""
+"""The tables of the reference say what the matrix asserts. `pytest --rewrite` writes them."""
 
 import textwrap
 
@@ -7,7 +7,7 @@ from tests.e2e.data_planes.scenarios import SCENARIOS
 from tests.e2e.data_planes.scenarios.shared import CALLERS
 from tests.support.sources import PROJECT
 
-PAGE = PROJECT / "docs/guides/data-planes.md"
+PAGE = PROJECT / "docs/reference/data-planes.md"
 BEGIN, END = "<!-- matrix -->\n", "<!-- end of matrix -->\n"
 NOTES = list(dict.fromkeys(it.why for scenario in SCENARIOS for it in scenario.differences))
 GROUPS = {
@@ -23,31 +23,39 @@ def _cell(scenario, column):
     return "yes" if column in scenario.columns else "n/a"
 
 
-def _cells(scenario, columns):
-    return [_cell(scenario, at) for at in columns] if columns[0] in scenario.columns else []
+def _within_sentence(title):
+    """The title with a small first letter, unless it begins with a name such as TCP or WebSocket."""
+    is_name = any(letter.isupper() for letter in title.split()[0][1:])
+    return title if is_name else title[0].lower() + title[1:]
 
 
-def _works_everywhere(scenario):
-    return all(cell == "yes" for columns in GROUPS.values() for cell in _cells(scenario, columns))
+def _sentence(opening, scenarios):
+    titles = (_within_sentence(it.title) for it in scenarios)
+    return textwrap.fill(f"{opening}: {'; '.join(titles)}.", 150, break_on_hyphens=False) + "\n"
 
 
-def _sentence():
-    titles = (it.title[0].lower() + it.title[1:] for it in SCENARIOS if _works_everywhere(it))
-    text = f"These work alike in every combination that is tested: {'; '.join(titles)}."
-    return textwrap.fill(text, 150, break_on_hyphens=False) + "\n"
+def _sentences():
+    """The features that no table lists, because they differ nowhere."""
+    alike = [it for it in SCENARIOS if not any(map(it.difference, it.columns))]
+    everywhere = [it for it in alike if set(CALLERS) <= set(it.columns)]
+    between_proxies = [it for it in alike if it not in everywhere]
+    return (
+        _sentence("These work alike in every combination that is tested", everywhere),
+        _sentence("These work alike between proxies, and do not apply to gRPC's clients", between_proxies),
+    )
 
 
 def _table(title, columns):
-    shown = [it for it in SCENARIOS if _cells(it, columns) and not _works_everywhere(it)]
+    shown = [it for it in SCENARIOS if any(it.difference(at) for at in columns if at in it.columns)]
     rows = [[title, *map(str, columns)], ["---"] * (len(columns) + 1)]
-    rows += ([it.title, *_cells(it, columns)] for it in shown)
+    rows += ([it.title, *(_cell(it, at) for at in columns)] for it in shown)
     return "".join(f"| {' | '.join(row)} |\n" for row in rows) if shown else ""
 
 
 def test_guide_tables_match_test_matrix(request):
     notes = "".join(f"{number}. {why}\n" for number, why in enumerate(NOTES, 1))
     tables = "\n".join(
-        filter(None, (*map(_table, GROUPS, GROUPS.values(), strict=False), notes, _sentence()))
+        filter(None, (*map(_table, GROUPS, GROUPS.values(), strict=False), notes, *_sentences()))
     )
     text = PAGE.read_text()
     current = text.partition(BEGIN)[0] + BEGIN + tables + END + text.partition(END)[2]

@@ -1,4 +1,4 @@
-"""The scenarios that every data plane runs. The tables of docs/guides/data-planes.md come from here.
+"""The scenarios that every data plane runs. The tables of docs/reference/data-planes.md come from here.
 
 A scenario configures the mesh, yields a probe, and cleans up. The probe must come to return the expected
 value in each column, or the value of a stated difference.

@@ -43,7 +43,7 @@ def denial(mesh):
 
 
 @scenario(
-    "A denial ends open calls",
+    "A denial closes open calls",
     DENIED,
     Difference(TO_ENVOY, "a", "no", "Envoy authorises a call or a TCP connection only when it begins."),
 )
@@ -109,21 +109,21 @@ def ask_authorizer(mesh, **check):
 
 CHECKED = [DENIED, "ann", "none", "none"]
 CANNOT_ASK = Difference(
-    SERVERS, [DENIED] * 4, "denies", "A gRPC server cannot ask an authoriser.", "cannot call this authoriser"
+    SERVERS, [DENIED] * 4, "denies", "A gRPC server cannot ask an authorizer.", "cannot call this authoriser"
 )
 
 
-@scenario("External authoriser over HTTP", CHECKED, CANNOT_ASK, columns=ALL)
+@scenario("External authorizer over HTTP", CHECKED, CANNOT_ASK, columns=ALL)
 def authorizer_over_http(mesh):
     yield ask_authorizer(mesh, Service="site-weft", PathPrefix="/check")
 
 
-@scenario("External authoriser over gRPC", CHECKED, CANNOT_ASK, columns=ALL)
+@scenario("External authorizer over gRPC", CHECKED, CANNOT_ASK, columns=ALL)
 def authorizer_over_grpc(mesh):
     yield ask_authorizer(mesh, Service="twin-weft", Port="two", Protocol="grpc")
 
 
-@scenario("A dead authoriser denies", [UNAVAILABLE] * 4, columns=PROXIED)
+@scenario("A dead authorizer denies", [UNAVAILABLE] * 4, columns=PROXIED)
 def dead_authorizer(mesh):
     yield ask_authorizer(mesh, Service="nobody")
 

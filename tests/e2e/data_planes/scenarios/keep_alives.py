@@ -43,7 +43,7 @@ def forget_flows(mesh, columns, *, acknowledges):
         mesh.relays[plane].close_connections()
 
 
-NEEDS_OPTIONS = "The application must set gRPC's [keep-alive options](proxyless-grpc.md#keep-alives)."
+NEEDS_OPTIONS = "The application must set [keep-alive options](../guides/proxyless-grpc.md#keep-alives)."
 
 
 @scenario(
@@ -55,7 +55,7 @@ def dead_connection(mesh):
     yield from forget_flows(mesh, CALLERS, acknowledges=True)
 
 
-@scenario("The same, by TCP alone where gRPC is declared", (UNAVAILABLE, "c"), columns=PROXIED)
+@scenario("Leave a dead connection by TCP alone where gRPC is declared", (UNAVAILABLE, "c"), columns=PROXIED)
 def dead_connection_to_grpc(mesh):
     mesh.put("defaults", Protocol="grpc")
     yield from forget_flows(mesh, PROXIED, acknowledges=False)

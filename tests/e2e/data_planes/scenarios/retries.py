@@ -79,13 +79,13 @@ def is_cut_short(link):
 
 
 @scenario(
-    "Request time-out",
+    "Request timeout",
     (LATE, True),
     Difference(
         FROM_PYTHON,
         (LATE, True),
         "late",
-        "Python ends a time-out one to two seconds early, so Weft adds two seconds.",
+        "Python times out one to two seconds early, so Weft adds two seconds.",
     ),
 )
 def timeout(mesh):
@@ -94,7 +94,7 @@ def timeout(mesh):
     yield is_cut_short
 
 
-@scenario("Time-out of one attempt", "c", ignored("PerTryTimeout", LATE))
+@scenario("Timeout of one attempt", "c", ignored("PerTryTimeout", LATE))
 def per_try_timeout(mesh):
     mesh.route(ServiceSubset="c", RequestTimeout="1s", PerTryTimeout="300ms", NumRetries=1, RetryOn=["reset"])
     mesh.until(lambda link: link.call() == "c")

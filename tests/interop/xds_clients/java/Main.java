@@ -81,7 +81,7 @@ public class Main {
     }
   }
 
-  /** The call never left this process. "Limits" in docs/guides/proxyless-grpc.md has the cause. */
+  /** The call never left this process. docs/reference/data-planes.md has the cause. */
   static boolean isUnsent(Status status) {
     return status.getCode() == Status.Code.INTERNAL
         && String.valueOf(status.getDescription()).startsWith("Too many transparent retries");

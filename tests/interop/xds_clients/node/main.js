@@ -13,7 +13,7 @@ const KEEP_ALIVES = {
 };
 
 // grpc-js would cut the open calls of a draining connection when a keep-alive PING is due.
-// "Limits" in docs/guides/proxyless-grpc.md has the cause.
+// docs/reference/data-planes.md has the cause.
 function skipPingsWhileDraining() {
   const connect = http2.connect;
   http2.connect = (...args) => {
