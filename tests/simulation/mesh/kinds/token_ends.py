@@ -1,4 +1,4 @@
-"""The ends of tokens that have started instances: docs/guides/access-control.md#when-a-token-ends."""
+"""The ends of tokens that have started instances: docs/reference/secrets.md#the-lifecycle-of-a-token."""
 
 import base64
 import json
