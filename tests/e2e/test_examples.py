@@ -153,6 +153,8 @@ def test_documented_example_commands_run_as_expected(place: Path) -> None:
         assert not re.search(r" /(var|etc|mnt|opt|run)/", here), f"{line} would touch this machine"
         if line == "weft intention create --deny web orders":  # a page has allowed this pair
             assert typed("weft intention delete web orders")[0] == 0
+        if line.startswith("weft snapshot restore /var/backups/weft/backup.snap"):  # the hourly job's file
+            assert typed(f"weft backup {place}/weft --keys-file {place}/backup.keys")[0] == 0
         code, said = typed(here)
         if "--credential" in line and not code:  # its sidecar never starts, so it would confirm nothing
             assert typed(f"weft services deregister {said.split()[1]}")[0] == 0

@@ -1,4 +1,4 @@
-"""Prometheus and a collector watch a mesh from another machine, set up as docs/operating/monitoring.md says.
+"""Prometheus and a collector watch a mesh from another machine, set up as the manual says.
 
 web calls orders, and orders calls stock. Only the agent of vm1 serves HTTPS.
 """
@@ -29,8 +29,11 @@ WAIT_S = 120
 ROOT = "export WEFT_HTTP_TOKEN_FILE=data/keys/management.token;"
 RULES = (PROJECT / "monitoring/prometheus/rules.yml").read_text()
 DASHBOARDS = sorted((PROJECT / "monitoring/grafana/dashboards").glob("*.json"))
-MAKE_TOKEN, CONFIG, HTTPS_FLAGS = re.findall(
-    r"```\w+\n(.*?)\n```", (PROJECT / "docs/operating/monitoring.md").read_text(), re.S
+SET_UP = (PROJECT / "docs/run/monitor.md").read_text()
+MAKE_TOKEN = re.findall(r"^(weft acl policy create .*\n.*) --format json", SET_UP, re.M)[0]
+CONFIG = re.findall(r"prometheus.yml <<'END'\n(.*?)\nEND", SET_UP, re.S)[0]
+(HTTPS_FLAGS,) = re.findall(
+    r"```sh\n(.*?)\n```", (PROJECT / "docs/operating/monitoring.md").read_text(), re.S
 )
 CERTIFICATE = (
     "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=vm1 "

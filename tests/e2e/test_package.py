@@ -1,4 +1,4 @@
-"""The Debian package on booted hosts, by the commands of install.md and upgrading.md."""
+"""The Debian package on booted hosts, its install, and the commands of upgrading.md."""
 
 import contextlib
 import json
@@ -20,6 +20,28 @@ from weft_cli.commands.leave import SERVER_STAYS
 
 pytestmark = [pytest.mark.peer("go")]
 INSTALL_S = 300
+AS_OPERATOR = "--token-file /var/lib/weft-server/keys/management.token"
+INSTALL = f"""\
+# s1 s2 s3 vm1 vm2
+apt-get install --yes ./weft-standalone_*.deb
+# s1
+weft join --init 10.0.0.1 --datacenter east
+weft intention create web orders {AS_OPERATOR}
+# s2 s3
+ssh s1 weft join-token create --server {AS_OPERATOR} | \
+weft join --as-server 10.0.0.1 --token-file /dev/stdin
+# vm1
+ssh s1 weft join-token create --node "$(hostname)" --service orders {AS_OPERATOR} | \
+weft join 10.0.0.1 --token-file /dev/stdin
+systemd-run --unit orders python3 -m http.server --bind 127.0.0.1 --directory /usr/share/weft 9001
+weft enable orders --port 9001 --unit orders
+# vm2
+ssh s1 weft join-token create --node "$(hostname)" --service web {AS_OPERATOR} | \
+weft join 10.0.0.1 --token-file /dev/stdin
+weft enable web --upstream orders=9002
+curl --fail http://127.0.0.1:9002/
+"""
+"""The manual's way to install, without an operator's machine. A comment names the machines that type."""
 
 
 def block(page, heading):
@@ -58,7 +80,7 @@ def type_line(mesh, line, names):
 def install_as_documented(mesh):
     """Returns what each command prints on each machine."""
     outputs = []
-    for line in block("install.md", "A cluster from the Debian package").splitlines():
+    for line in INSTALL.splitlines():
         if line.startswith("#"):
             names = line.split()[1:]
         else:

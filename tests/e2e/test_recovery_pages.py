@@ -11,7 +11,7 @@ from tests.proving import image
 from tests.proving.booted_mesh import BootedMesh
 from tests.support.machines import hosts, nspawn_container
 from tests.support.machines.hosts import Host
-from tests.support.sources import typed
+from tests.support.sources import backup_commands, typed
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("go")]
 RECOVERY = "operating/backup-and-recovery.md"
@@ -56,7 +56,7 @@ def test_documented_recovery_procedures_work_in_sequence(mesh: BootedMesh) -> No
         host.run(typed(RECOVERY, "Recover a lost management token")[0].replace("42", index))
     assert "SecretID" in vm.run("weft acl bootstrap")
 
-    by_hand, cron = typed(RECOVERY, "Back up")
+    by_hand, cron = backup_commands()
     first.run(by_hand)
     assert not first.run(f"env -i {cron.split(' root ')[1].replace('>', '2>&1 >')}")
     mesh.weft(f"backup {BACKUP} --keys-file {KEYS}")

@@ -103,6 +103,15 @@ def inside(module: str, *packages: str) -> bool:
     return any(module == package or module.startswith(package + ".") for package in packages)
 
 
+def backup_commands() -> tuple[str, str]:
+    """The manual's commands that write and verify a backup, and its line for cron."""
+    text = (PROJECT / "docs/run/backup.md").read_text()
+    by_hand = re.findall(r"^weft backup (?:verify )?/var/backups/.*\n", text, re.M)
+    (cron,) = re.findall(r"^\d+ \* \* \* \* root .*\n", text, re.M)
+    assert by_hand
+    return f"set -e; umask 077\n{''.join(by_hand)}", cron
+
+
 def typed(page: str, heading: str) -> list[str]:
     """The blocks of commands in one section of the manual."""
     section = (PROJECT / "docs" / page).read_text().split(f"## {heading}\n")[1].split("\n##")[0]

@@ -15,7 +15,7 @@ import pytest
 from tests.support.forking import WEFT
 from tests.support.processes import free_port
 from tests.support.real_processes.servers import Server
-from tests.support.sources import typed
+from tests.support.sources import backup_commands, typed
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft_cli.program import run
@@ -145,7 +145,7 @@ def test_manuals_hourly_backup_keeps_the_keys_apart_is_watched_and_restores(site
         assert done.returncode == 0, done.stderr
         return done.stderr
 
-    by_hand, cron = typed(RECOVERY, "Back up")
+    by_hand, cron = backup_commands()
     install_keys, _, restore = typed(RECOVERY, "Restore into new servers")[0].strip().splitlines()[-3:]
     old = site.server("old", "--init")
     eventually(lambda: key(old, "agents.join"), "--init has made its tokens")
