@@ -5,20 +5,25 @@ If a newer Weft wrote the backup, the parts that this version cannot decode are 
 
 import os
 from dataclasses import dataclass, replace
-from typing import IO
+from typing import IO, NamedTuple
+
+import msgspec
 
 from ca.errors import KeyUnusable
 from ca.sealing import Keyring
 
 from ..acl.secrets import HIDDEN, SecretBox
 from ..catalog import snapshot
+from ..catalog.columns import Interner, Run, decode_batch
+from ..catalog.loaders import RETIRED_TABLES
+from ..catalog.snapshot import COLUMNS
 from ..catalog.state import State
 from ..catalog.tables.acl_auth_methods import AUTH_METHODS, OIDC
 from ..catalog.tables.acl_tokens import TOKENS
 from ..catalog.tables.acme_orders import ACME_ORDERS
 from ..catalog.tables.authority import read_authority
 from ..catalog.tables.cluster_version import COMMAND_VERSION
-from ..catalog.tables.config_entries import read_config_entries
+from ..catalog.tables.config_entries import CONFIG_ENTRIES, ConfigEntry, read_config_entries
 from ..catalog.tables.peer_links import PEER_LINKS
 from ..catalog.tables.spare_certificates import SPARES
 from ..cluster.errors import ArchiveInvalid
@@ -31,7 +36,6 @@ from ..identity.client_secrets import open_client_secret
 from ..identity.errors import KeyMismatch
 from ..identity.signing_key import SigningKey
 from .archive import META_VERSION, Meta, read_archive
-from .subsets import subset_of
 
 WHOLE_STATE = "the state and its secrets"
 
@@ -122,3 +126,46 @@ def undecryptable_secrets(saved: LoadedSnapshot, keyring: Keyring) -> list[str]:
         except KeyUnusable:
             closed.append(f"a spare certificate of {spare.gateway}")
     return closed
+
+
+class Subset(NamedTuple):
+    """What this Weft can decode of one record of a newer snapshot, and what it omits.
+
+    `records` is empty if nothing is left. `omitted` names tables, as in `intention`, columns, as in
+    `intention.position`, and config entries, as in `config_entry mesh/mesh`.
+    """
+
+    records: list[bytes]
+    omitted: list[str]
+
+
+def subset_of(record: bytes) -> Subset:
+    """Reduces a record to the tables, columns and config entries that this Weft knows. Raises LogCorrupt."""
+    run = decode_batch(record)
+    if run.table not in COLUMNS:
+        return Subset([], [] if run.table in RETIRED_TABLES else [run.table])
+    try:
+        stored = msgspec.msgpack.decode(run.columns, type=dict[str, msgspec.Raw])
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise LogCorrupt(f"the columns of the snapshot's table {run.table} do not decode ({error})") from None
+    known = {name: column for name, column in stored.items() if name in COLUMNS[run.table]}
+    omitted = [f"{run.table}.{name}" for name in stored if name not in known]
+    if omitted:
+        run = Run(run.table, run.rows, msgspec.Raw(msgspec.msgpack.encode(known)))
+        record = msgspec.msgpack.encode(run)
+    if run.table != CONFIG_ENTRIES.layout.table:
+        return Subset([record], omitted)
+    rows, refused = _filter_entries(run)
+    return Subset(list(CONFIG_ENTRIES.layout.encode_rows(rows)) if refused else [record], omitted + refused)
+
+
+def _filter_entries(run: Run) -> tuple[list[ConfigEntry], list[str]]:
+    layout = CONFIG_ENTRIES.layout
+    rows = []
+    refused = []
+    for kind, name, *rest in zip(*layout.decode_columns(run, Interner()), strict=True):
+        try:
+            rows.append(layout.make(kind, name, *rest))
+        except LogCorrupt:
+            refused.append(f"{run.table} {kind}/{name}")
+    return rows, refused

@@ -17,6 +17,7 @@ from functools import cache, partial
 
 from weft.pb.catalog.v1 import acl_pb2, acme_pb2, command_pb2, enrolment_pb2, txn_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft.pb.catalog.v1.state_pb2 import Node, Service
 from weft.protocol.transparent import TRANSPARENT
 
 from ..config_entries.errors import InvalidEntry
@@ -32,10 +33,10 @@ from .cross_table.peerings import reconcile_after_restore
 from .cross_table.running import keep_running
 from .cross_table.txn import BY_ID
 from .draft import Draft, Relations, on_delete
-from .free_texts import free_text_in
 from .handlers import run_handler, validate
 from .restore import take_part
 from .rows import expect_modify_index
+from .rules import META_KEY, is_host
 from .schema import TRIGGERS, WATCHES
 from .state import State
 from .tables.acl_auth_methods import OIDC
@@ -320,3 +321,16 @@ def relations_as_then(version: int) -> Relations:
     later = (end_tokens_with_rule,) if version < Since.TOKENS_END_WITH_RULES else ()
     kept = (trigger for trigger in TRIGGERS if trigger not in later)
     return Relations([*kept, *(trigger for since, trigger in ended if version < since)], WATCHES)
+
+
+def free_text_in(row: Node | Service) -> str:
+    """Returns the address or key of `row` that 0.5.0 refused, in the words of that refusal, or ""."""
+    if isinstance(row, Node):
+        if not all(map(META_KEY.fullmatch, row.meta)):
+            return "Meta with any sign in a key"
+        tagged = list(row.tagged_addresses.values())
+    else:
+        if row.address and not is_host(row.address):
+            return "Address with another text than a host"
+        tagged = [at.address for at in row.tagged_addresses.values()]
+    return "" if all(map(is_host, filter(None, tagged))) else "TaggedAddresses with another text than a host"

@@ -6,7 +6,7 @@ from functools import cache, partial
 from typing import NamedTuple
 
 from weft.protocol.peers import split_qualified
-from weft.protocol.plaintext import is_plaintext_caller
+from weft.protocol.placeholder_names import is_plaintext_caller
 
 from ..catalog.state import State
 from ..catalog.tables.intentions import WILDCARD

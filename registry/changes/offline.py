@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import orjson
 
 from weft.answers import config as answers
-from weft.protocol.change_limits import PROBLEMS_MAX
+from weft.protocol.changes import PROBLEMS_MAX
 
 from ..catalog.cross_table.entry_sets import Write, stage_writes
 from ..catalog.schema import new_draft

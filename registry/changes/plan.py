@@ -10,7 +10,7 @@ import orjson
 
 from weft.answers import config as answers
 from weft.pb.catalog.v1.change_pb2 import ApplyEntries, EntryWrite
-from weft.protocol.change_limits import BYTES_MAX, ENTRIES_MAX
+from weft.protocol.changes import BYTES_MAX, ENTRIES_MAX
 
 from ..catalog.cross_table.entry_sets import Refusal, Write, chain_refusal, collect_refusal, stage_writes
 from ..catalog.cross_table.entry_versions import build_revision, encode_version

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from weft.protocol.stop_conditions import REQUESTS_MIN
+from weft.protocol.automatic_steps import REQUESTS_MIN
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from weft.kernel.outcomes import OUTSIDE
 from weft.pb.mesh.v1.observe_pb2 import Measurement, Measurements, Pace
 from weft.protocol.peers import split_qualified
-from weft.protocol.plaintext import is_plaintext_caller, origin_of, plaintext_caller
+from weft.protocol.placeholder_names import is_plaintext_caller, origin_of, plaintext_caller
 from weft.protocol.ports import without_port
 
 from ..catalog.health import read_service

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
-from weft.protocol.plaintext import is_plaintext_caller
+from weft.protocol.placeholder_names import is_plaintext_caller
 
 from .calls import CANCELLED, FAILED, HUNG, NO_CALLS, WAITING, Calls, Measure, Share
 

@@ -14,6 +14,7 @@ from weft.protocol.machines import GATEWAY_KINDS
 from ..catalog.acl_rules import WATCH_ACL
 from ..catalog.state import State
 from ..catalog.tables.checks import LOST_NODES, NODE_ALIVE_ID
+from ..catalog.tables.config_entries import routing_entries
 from ..catalog.tables.credentials import CREDENTIALS
 from ..catalog.tables.intentions import WILDCARD
 from ..catalog.tables.last_restore import LAST_RESTORE
@@ -29,13 +30,16 @@ from ..catalog.tables.services import (
     Service,
     sidecars_of,
 )
-from ..intentions.match import action_for
+from ..discovery_chain.validate import services_routing_to
+from ..intentions.match import action_for, source_watch_keys
+from ..mesh.access import ways_of
 from ..mesh.endpoints import application_of
 from ..mesh.gateways.egress_links import find_egress_link, replicas_of
+from ..mesh.gateways.roles import as_proxy
+from ..mesh.guards import all_authorizers, defaults_of
 from ..mesh.narrowing import rules_index
 from ..peering.links import PeerLinks
 from ..peering.outbox import TRUST
-from .crossing_callers import crossing_callers
 from .proxies import Proxies, ProxyStatus
 
 WAIT_S = 2.0
@@ -247,3 +251,36 @@ async def may_be_running(state: State, row: Service, proxies: Proxies) -> bool:
     statuses, silent = await proxies.find_confirmations(needed, LOOKUP_S)
     is_unknown = needed and (silent or (row.node, NODE_ALIVE_ID) in state[LOST_NODES])
     return bool(is_unknown) or any(not status.has_left or status.is_too_old for status in statuses.values())
+
+
+class CrossingCaller(NamedTuple):
+    """A proxy whose calls are restricted. The intentions of its service last changed at `since_index`."""
+
+    row: Service
+    since_index: int
+
+
+def crossing_callers(state: State, service: str, default_allow: bool) -> Iterator[CrossingCaller | None]:
+    """Finds the callers' proxies that enforce the intentions of `service` themselves, on its ways into peers.
+
+    It yields None for the other rows, so that its reader can pause.
+    """
+    routing = services_routing_to({service}, routing_entries(state))
+    names = {name for name in routing if any(service in way.names for way in ways_of(state, name))}
+    if not names:
+        return
+    for row in state[SERVICES].values():
+        caller = row.connects_to or row.name
+        if _may_call(state, row, names) and action_for(state, caller, service, default_allow)[0] != "allow":
+            yield CrossingCaller(row, max(map(state.index_of, source_watch_keys(state, caller))))
+        else:
+            yield None
+
+
+def _may_call(state: State, row: Service, names: set[str]) -> bool:
+    proxy = as_proxy(state, row).proxy if row.is_gateway else row.proxy
+    if proxy is None:
+        return False
+    authorizers = all_authorizers(defaults_of(state, proxy.destination_service))
+    called = {upstream.destination for upstream in proxy.upstreams} | {own.service for own in authorizers}
+    return row.is_transparent or not called.isdisjoint(names)

@@ -17,7 +17,7 @@ import structlog
 from weft.kernel.errors import WeftError
 from weft.pb.catalog.v1.change_pb2 import NoteCalls
 from weft.protocol.peers import split_qualified
-from weft.protocol.plaintext import is_plaintext_caller
+from weft.protocol.placeholder_names import is_plaintext_caller
 
 from ..catalog.state import State
 from ..catalog.tables.last_restore import LAST_RESTORE

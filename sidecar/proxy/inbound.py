@@ -10,7 +10,7 @@ from weft.identity.svid import UntrustedPeer
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
 from weft.protocol.instance_states import State
-from weft.protocol.plaintext import OTHER_PLAINTEXT_CALLERS, plaintext_caller
+from weft.protocol.placeholder_names import OTHER_PLAINTEXT_CALLERS, plaintext_caller
 from weft.proxy_rules.headers import CALLER, REBASING
 
 from ..config.admission import (

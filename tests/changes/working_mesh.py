@@ -22,7 +22,7 @@ from tests.support.data_plane.ingress import definition, trusting
 from tests.support.identity.tokens import token
 from tests.support.processes import free_port
 from tests.support.protocols.listener import HOST, listening
-from weft.protocol.change_risks import INTENTS, Risk
+from weft.protocol.changes import INTENTS, Risk
 from weft_cli.commands.apply import NEEDS_ATTENTION, RESULTS
 from weft_instance.supervisor.instance import Upstream
 

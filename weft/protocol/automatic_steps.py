@@ -1,10 +1,17 @@
-"""The names by which clients recognise what the leader has done by itself, and how long it waits."""
+"""The leader's automatic steps: how clients recognise them, how long they wait, and the calls they need."""
 
 LEADER = "the leader"  # the author of a change that no request has made
 STUCK = "stuck"  # the event with which the leader pauses a canary that it cannot roll back
 
 PATIENCE_INTERVALS = 10
 DEPLOY_S = 900
+
+# The leader enforces these for stop conditions, and commands warn of them at the start.
+REQUESTS_MIN = 20
+"""The fewest calls needed to evaluate a condition. One failure in three calls is no reliable rate."""
+
+QUIET_SPAN_S = 30
+"""A condition on a quiet service looks back this far. With too few calls even then, it is blind."""
 
 
 def step_timeout_s(interval_s: float, patience_s: float, *, is_deploy: bool) -> float:

@@ -11,8 +11,7 @@ from weft.answers.config import Applied, Change, ChangeWatch
 from weft.api_client.client import ApiClient, ApiError
 from weft.kernel.durations import format_duration
 from weft.kernel.errors import Unavailable
-from weft.protocol.change_limits import WATCH_S_MAX, WATCH_S_MIN
-from weft.protocol.change_risks import Risk, apply_error
+from weft.protocol.changes import WATCH_S_MAX, WATCH_S_MIN, Risk, apply_error
 
 from ..client.api_options import multi_cluster_options
 from ..client.enforcement import confirm_enforced, enforced_option

@@ -13,7 +13,7 @@ from weft.answers.traffic import Experiment, Graph, Stopped
 from weft.api_client.client import ApiClient
 from weft.kernel.errors import WeftError
 from weft.kernel.grpc_status import STATUSES
-from weft.protocol.stop_conditions import QUIET_SPAN_S, REQUESTS_MIN
+from weft.protocol.automatic_steps import QUIET_SPAN_S, REQUESTS_MIN
 
 from ..client import name_completion
 from ..client.api_options import api_options

@@ -6,7 +6,7 @@ import click
 
 from weft.answers.config import Undone
 from weft.api_client.client import ApiClient
-from weft.protocol.change_limits import KEY_KEPT_DAYS
+from weft.protocol.changes import KEY_KEPT_DAYS
 
 from ..client.api_options import api_options
 from ..client.enforcement import enforced_option

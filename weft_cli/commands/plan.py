@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from weft.api_client.client import ApiClient
-from weft.protocol.change_risks import apply_error
+from weft.protocol.changes import apply_error
 
 from ..client.api_options import multi_cluster_options
 from ..folders.planning import Folder

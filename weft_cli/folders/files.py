@@ -17,7 +17,7 @@ from weft.formats.json_fields import canonical_key
 from weft.kernel.errors import ConfigError, EnvironmentProblem, UsageError
 from weft.kernel.files import read_text
 from weft.kernel.text import YAML_ADVICE, YAML_SUFFIXES, decode
-from weft.protocol.change_limits import BYTES_MAX, ENTRIES_MAX
+from weft.protocol.changes import BYTES_MAX, ENTRIES_MAX
 
 from ..views.output import say
 

@@ -1,6 +1,7 @@
 """Plans a folder, at the registry or without one, and names the file and line of each finding."""
 
 import gzip
+import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -15,14 +16,13 @@ from weft.formats.hcl_lines import find_line
 from weft.kernel.codes import Code
 from weft.kernel.errors import UsageError
 from weft.kernel.escape import printable
-from weft.protocol.change_limits import PROBLEMS_MAX
+from weft.protocol.changes import PROBLEMS_MAX
 
 from ..client.writes import write
 from ..views.changes import format_entry_count, format_finding
 from ..views.output import say, show_json
 from ..views.progress import working
 from .files import EntryFile, read_folder
-from .own_cluster import cluster_name_warnings
 
 PACKED_BYTES_MAX = 512 * 1024  # the API's limit for a body
 
@@ -116,3 +116,18 @@ def _locate(row: Finding | PlanError | RuleCalls, file: EntryFile | None) -> Non
     if file:
         row["File"] = printable(str(file.path))
         row["Line"] = find_line(file.text, row["Field"])
+
+
+def cluster_name_warnings(api: ApiClient, files: Sequence[EntryFile]) -> list[Finding]:
+    """Warns if a folder names its cluster as a peer, by a name that the servers do not take for their own.
+
+    The servers turn `Peer = "west"` into a local reference only if their datacenter is west.
+    """
+    names_cluster = re.compile(rf'("peer":"|@){re.escape(api.cluster)}"'.encode(), re.IGNORECASE)
+    if not api.cluster or not any(names_cluster.search(file.body) for file in files):
+        return []
+    datacenter = api.get("/v1/catalog/datacenters")[0].lower()
+    if api.cluster.lower() == datacenter:
+        return []
+    text = f"the peer {api.cluster} is not this cluster, whose datacenter is {datacenter}"
+    return [{"Text": f"{text}; name local services without a peer"}]

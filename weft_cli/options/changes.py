@@ -7,7 +7,7 @@ import click
 from click.core import ParameterSource
 from click.decorators import FC
 
-from weft.protocol.change_risks import INTENTS, acceptance_error
+from weft.protocol.changes import INTENTS, acceptance_error
 from weft.protocol.overrides import id_error
 
 note_option = click.option(

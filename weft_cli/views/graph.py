@@ -7,8 +7,8 @@ from rich.text import Text
 
 from weft.answers.traffic import EdgeTarget, Figures, Graph, GraphEdge, GraphService
 from weft.kernel.escape import printable
-from weft.protocol.hidden_services import HIDDEN_CALLERS
 from weft.protocol.peers import qualified, split_qualified
+from weft.protocol.placeholder_names import HIDDEN_CALLERS
 
 from .figures import (
     STATE_COLOURS,

@@ -9,6 +9,8 @@ from pathlib import Path
 
 from weft import __version__
 from weft.answers import agent as answers
+from weft.answers.agent import DebugConfig
+from weft.kernel.addresses import port_of
 from weft.kernel.blocking import on_disk
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.data_planes import ENVOY_VERSIONS
@@ -16,15 +18,16 @@ from weft.protocol.data_planes import ENVOY_VERSIONS
 from ... import CONSUL_VERSION
 from ..catalog.coordinate import render_coord
 from ..http.declare import Routes
-from ..http.handling import Call
+from ..http.handling import Call, Dependencies
 from ..http.operation import WARNS
 from ..http.permission import AGENT_READ, AGENT_WRITE, OPERATOR_READ
 from ..http.respond import Reply
 from ..http.route import diagnostic, process_local
 from ..operator.servers import own_member
-from .debug_config import debug_config
 
 ROUTES = Routes("agent")
+
+OFF = -1  # Consul reports this port for a disabled listener
 
 
 @ROUTES.add("GET /v1/agent/self", AGENT_READ, answers.AgentSelf, diagnostic)
@@ -114,3 +117,45 @@ async def reload(call: Call) -> Reply:
     await call.parts.definitions.reload()
     call.parts.runner.sync()
     return Reply()
+
+
+def debug_config(parts: Dependencies) -> DebugConfig:
+    """Builds the settings that Consul's clients read in `/v1/agent/self`, by Consul's names.
+
+    `GRPCPort` is the xDS port, because Nomad points Envoy at `GRPCPort`.
+    """
+    node = parts.agent.node
+    xds_port = parts.xds_port()
+    listeners = parts.listeners()
+    http, https, dns = (listeners.get(name, "") for name in ("http", "https", "dns"))
+    return {
+        "AdvertiseAddrLAN": node.address,
+        "ConnectEnabled": True,
+        "DNSAddrs": _listener_urls(dns, "tcp", "udp"),
+        "DNSPort": _parse_port(dns),
+        "Datacenter": node.datacenter,
+        "DefaultIntentionPolicy": "allow" if parts.default_allow else "deny",
+        "DisableCoordinates": True,
+        "DisableRemoteExec": True,
+        "GRPCAddrs": [f"tcp://127.0.0.1:{xds_port}"] if xds_port > 0 else [],
+        "GRPCPort": xds_port,
+        "GRPCTLSAddrs": [],
+        "GRPCTLSPort": OFF,
+        "HTTPAddrs": _listener_urls(http, "tcp"),
+        "HTTPPort": _parse_port(http),
+        "HTTPSAddrs": _listener_urls(https, "tcp"),
+        "HTTPSPort": _parse_port(https),
+        "NodeID": node.id,
+        "NodeName": node.name,
+        "PrimaryDatacenter": node.datacenter,
+        "ServerMode": parts.is_server,
+        "Version": CONSUL_VERSION,
+    }
+
+
+def _listener_urls(address: str, *schemes: str) -> list[str]:
+    return [f"{scheme}://{address}" for scheme in schemes if address]
+
+
+def _parse_port(address: str) -> int:
+    return port_of(address) if address else OFF

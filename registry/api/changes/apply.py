@@ -12,8 +12,7 @@ from weft.answers import Schema
 from weft.answers import config as answers
 from weft.kernel.codes import Code
 from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
-from weft.protocol.change_limits import PROBLEMS_MAX, WATCH_S_MAX, WATCH_S_MIN
-from weft.protocol.change_risks import Risk, apply_error
+from weft.protocol.changes import PROBLEMS_MAX, WATCH_S_MAX, WATCH_S_MIN, Risk, apply_error
 from weft.protocol.warning_header import warning_header
 
 from ...acl.access import Access

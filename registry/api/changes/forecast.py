@@ -6,7 +6,7 @@ from functools import partial
 from weft.answers import config
 from weft.answers import intentions as answers
 from weft.kernel.timestamps import rfc3339_ms
-from weft.protocol.change_limits import PROBLEMS_MAX
+from weft.protocol.changes import PROBLEMS_MAX
 from weft.protocol.dead_ends import describe_dead_end
 from weft.protocol.peers import split_qualified
 

@@ -6,7 +6,7 @@ from functools import partial
 
 from weft.answers import config as answers
 from weft.kernel.timestamps import rfc3339_ms
-from weft.protocol.change_risks import Risk
+from weft.protocol.changes import Risk
 
 from ...acl.authorizer import Authorizer
 from ...catalog.state import State

@@ -12,8 +12,7 @@ from weft.answers import Duration, Schema
 from weft.formats import hcl
 from weft.formats.hcl_lines import find_line
 from weft.kernel.text import body_as_utf8, normalize_newlines
-from weft.protocol.change_limits import BYTES_MAX, ENTRIES_MAX
-from weft.protocol.change_risks import acceptance_error
+from weft.protocol.changes import BYTES_MAX, ENTRIES_MAX, acceptance_error
 
 from ...acl.access import Access
 from ...catalog import rules

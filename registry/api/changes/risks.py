@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from weft.answers import config as answers
 from weft.kernel.timestamps import rfc3339_ms
-from weft.protocol.change_risks import Risk
+from weft.protocol.changes import Risk
 from weft.protocol.overrides import override_id
 
 from ...catalog.tables.changes import Cause, Change, owner_of

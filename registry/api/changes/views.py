@@ -7,7 +7,7 @@ from weft.kernel.durations import format_duration
 from weft.kernel.outcomes import OUTSIDE
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.findings import Finding, grounds
-from weft.protocol.hidden_services import HIDDEN_CALLERS
+from weft.protocol.placeholder_names import HIDDEN_CALLERS
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer

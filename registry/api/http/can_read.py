@@ -1,7 +1,7 @@
 """Predicates for `ReadFilter.filter`: whether a token may read a row, by Consul's rules."""
 
 from weft.protocol.peers import split_qualified
-from weft.protocol.plaintext import is_plaintext_caller, origin_of
+from weft.protocol.placeholder_names import is_plaintext_caller, origin_of
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer

@@ -1,8 +1,8 @@
 """`/v1/mesh/graph`: recent calls between services, with the rates and errors that sidecars measured."""
 
 from weft.answers import traffic as answers
-from weft.protocol.hidden_services import HIDDEN
 from weft.protocol.peers import split_qualified
+from weft.protocol.placeholder_names import HIDDEN
 
 from ...acl.authorizer import Authorizer
 from ...catalog.tables.services import SERVICES

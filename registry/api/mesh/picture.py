@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from itertools import chain
 
 from weft.answers import traffic as answers
-from weft.protocol.hidden_services import HIDDEN
+from weft.protocol.placeholder_names import HIDDEN
 
 from ...acl.access import Access
 from ...measurements.flows import Pair, Steps

@@ -1,6 +1,6 @@
 """`/v1/mesh/tap/:service`: live requests, as the sidecars of a service see them. Weft's own, not Consul's."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from typing import Annotated
 from urllib.parse import urlencode
 
@@ -9,10 +9,17 @@ import orjson
 from weft.answers import Schema
 from weft.answers.marks import Media
 from weft.kernel.aio import Tasks
-from weft.protocol.tap_query import TapQuery, parse_tap
+from weft.protocol.peers import split_qualified
+from weft.protocol.tap_query import TapFilter, TapQuery, parse_tap
 
 from ...acl.access import Access
+from ...acl.authorizer import Authorizer
 from ...acl.caller import Caller
+from ...acl.secrets import HIDDEN
+from ...catalog.imported import read_qualified
+from ...catalog.state import State
+from ...changes.scope import chain_of
+from ...measurements.graph import service_and_subset
 from ...observe.taps import Batch, TapHub
 from ..http import can_read, parameters
 from ..http.current_caller import is_still_allowed
@@ -26,8 +33,6 @@ from ..http.query import Query
 from ..http.respond import Reply
 from ..http.route import returns_secrets
 from .common_parameters import SERVICE
-from .tap_mismatches import find_mismatches
-from .tap_redaction import redact_request
 
 LIMIT_MAX = 100_000
 WAIT_S = 1.0  # a tap checks its token and its deadline this often
@@ -61,6 +66,9 @@ _Lines = Annotated[
     Media(CONTENT_TYPE),
     "JSON lines, and empty lines as keep-alives. Lines with the key `tap` describe the tap itself.",
 ]
+
+_SIDES = {"source": ("peer",), "destination": ("authority", "route")}
+"""For each end of a call, the other fields that would identify it."""
 
 
 @ROUTES.add(
@@ -158,3 +166,50 @@ def _encode_batch(batch: Batch, sidecars: int, limit: int) -> tuple[bytes, int]:
 def _may_tap(service: str, caller: Caller) -> bool:
     allows = caller.may.allows
     return allows("operator", "", Access.WRITE) or allows("service", service, Access.WRITE)
+
+
+def find_mismatches(state: State, may: Authorizer, service: str, wanted: TapFilter) -> Iterator[str]:
+    """Yields a sentence for each part of the filter that no request of `service` can meet.
+
+    Without them, the reader would take silence for health.
+    """
+    if wanted.path_prefix and not wanted.path_prefix.startswith(("/", "*")):
+        yield "no request can match, because a path begins with a slash"
+    if "?" in wanted.path_prefix:
+        yield "no request can match, because a tap does not see the query of a path"
+    if wanted.direction == "outbound":
+        if wanted.source not in ("", service):
+            yield f"no request can match, because the caller of an outbound request is {service} itself"
+        return
+    is_our_name = wanted.source[:1].isalnum() and not split_qualified(wanted.source)[1]
+    if is_our_name and not read_qualified(state, wanted.source).rows:
+        yield f"no service named {wanted.source} is registered, so it makes no requests"
+    if (
+        wanted.path_prefix
+        and can_read.service_name(may, service)
+        and chain_of(state, service).protocol == "tcp"
+    ):
+        yield f"the protocol of {service} is tcp, and a TCP connection has no path to match"
+
+
+def redact_request(request: bytes, may: Authorizer) -> bytes:
+    """Hides the services and nodes that a token may not read in a tapped request."""
+    if may.allows_all("service", Access.READ) and may.allows_all("node", Access.READ):
+        return request
+    fields = orjson.loads(request)
+    hidden = [
+        name for side in _SIDES if not _may_read(may, fields.get(side)) for name in (side, *_SIDES[side])
+    ]
+    if not _may_read(may, service_and_subset(str(fields.get("target", "")))[0]):
+        hidden += ["target", "instance"]
+    hidden += [
+        key for key in ("instance", "sidecar") if not can_read.instance_key(may, str(fields.get(key, "")))
+    ]
+    if fields.get("reason") and any(map(fields.get, hidden)):  # a sidecar's message may name them
+        hidden.append("grpc_message")
+    return orjson.dumps(fields | {name: HIDDEN for name in hidden if fields.get(name)})
+
+
+def _may_read(may: Authorizer, service: object) -> bool:
+    """Whether the token may see this service name. An empty name (an unknown caller) needs no right."""
+    return not service or can_read.mesh_service(may, str(service))

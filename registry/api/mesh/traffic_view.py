@@ -10,8 +10,8 @@ from weft.answers import traffic as answers
 from weft.answers.intentions import Coverage
 from weft.kernel.durations import InvalidDuration, parse_duration_s
 from weft.kernel.timestamps import rfc3339_ms
-from weft.protocol.hidden_services import HIDDEN, HIDDEN_CALLERS, HIDDEN_UPSTREAMS
 from weft.protocol.peers import split_qualified
+from weft.protocol.placeholder_names import HIDDEN, HIDDEN_CALLERS, HIDDEN_UPSTREAMS
 
 from ...acl.access import Access
 from ...catalog.health import ServiceEntry

@@ -8,7 +8,7 @@ from typing import Any, get_args, get_origin, get_type_hints
 import msgspec
 
 from weft.answers import Json
-from weft.protocol.change_risks import Risk
+from weft.protocol.changes import Risk
 
 from ...catalog.tables.acl_binding_rules import BIND_TYPES
 from ...catalog.tables.change_watches import Outcome

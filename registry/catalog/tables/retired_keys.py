@@ -4,7 +4,7 @@ from dataclasses import dataclass, replace
 
 from weft.pb.catalog.v1.change_pb2 import ResealRetiredKey
 from weft.pb.catalog.v1.command_pb2 import Command
-from weft.protocol.change_limits import KEY_KEPT_DAYS
+from weft.protocol.changes import KEY_KEPT_DAYS
 
 from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.fields import DAY_MS

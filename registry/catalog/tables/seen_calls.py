@@ -9,7 +9,7 @@ from functools import lru_cache
 
 from weft.pb.catalog.v1 import change_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
-from weft.protocol.plaintext import OTHER_PLAINTEXT_CALLERS, is_plaintext_caller
+from weft.protocol.placeholder_names import OTHER_PLAINTEXT_CALLERS, is_plaintext_caller
 
 from ...config_entries.fields import DAY_MS
 from ..columns import Layout

@@ -2,24 +2,33 @@
 
 from typing import Any, NamedTuple
 
+from weft.kernel.addresses import host_of, port_of
 from weft.pb.mesh.v1 import mesh_pb2 as pb
-from weft.protocol.peers import cluster_sni, instance_sni, target_sni
+from weft.protocol.peers import cluster_sni, instance_sni, server_name, target_sni, tunnel_name
 
+from ...catalog.health import read_service
 from ...catalog.listen_address import listener_address
 from ...catalog.proxy_config import read_proxy
+from ...catalog.servers import PEERING_META, SERVER_SERVICE, server_rows
 from ...catalog.state import Read, State, WatchKey
-from ...catalog.tables.checks import CHECKS, SERVICE_MAINTENANCE
+from ...catalog.tables.checks import CHECKS, CRITICAL, SERVICE_MAINTENANCE
 from ...catalog.tables.nodes import NODES, watch_node
 from ...catalog.tables.peer_gateways import PEER_GATEWAYS, WATCH_PEER_GATEWAYS
 from ...catalog.tables.peer_health import WATCH_PEER_HEALTH, health_of
+from ...catalog.tables.peer_links import DELETED_LINKS, PEER_LINKS, WATCH_PEER_LINKS
 from ...catalog.tables.peerings import WATCH_PEERINGS, established_peers
 from ...catalog.tables.services import Service, watch_connect, watch_service
+from ...catalog.tables.token_addresses import TOKEN_ADDRESSES, WATCH_TOKEN_ADDRESSES
 from ...discovery_chain.chain import Target
 from ..endpoints import endpoints, subset_of
 from ..exports import exported_names, exported_targets
-from ..gateway_addresses import WATCH_MESH_GATEWAYS, outside_listeners
+from ..gateway_addresses import (
+    WATCH_MESH_ENTRY,
+    WATCH_MESH_GATEWAYS,
+    outside_listeners,
+    peers_through_gateways,
+)
 from .egress_links import link_watch_keys, route_via_gateway
-from .peering import stream_routes
 from .plan import GatewayPlan, is_dialable
 
 # The most instances that a gateway chooses among for one target. It chooses only if the caller's own list of
@@ -142,3 +151,24 @@ def _compile_gateway(state: State, row: Service) -> pb.MeshGateway:
             gateways=theirs.decode().gateways if theirs else (),
         )
     return gateway
+
+
+def stream_routes(state: State) -> Read[pb.MeshGateway]:
+    """Returns only the routes of peering streams: to our servers (`servers`), and to peers' (`tunnels`)."""
+    gateway = pb.MeshGateway()
+    if not (peers_through_gateways(state) and state.cluster):
+        return state.read(gateway, WATCH_MESH_ENTRY)
+    gateway.servers.sni = server_name(state.cluster.datacenter).lower()
+    for row in server_rows(state):
+        port = row.meta.get(PEERING_META, "")
+        entry = read_service(state, row.node, row.id).rows
+        if entry and port.isdecimal():
+            address = row.address or entry.node.address
+            gateway.servers.hops.add(address=address, port=int(port), healthy=entry.status != CRITICAL)
+    links = (link for link in (*state[PEER_LINKS].values(), *state[DELETED_LINKS].values()) if link.dials)
+    addresses = {address for link in links if link.may_connect for address in link.all_addresses}
+    for address in sorted(addresses | {row.address for row in state[TOKEN_ADDRESSES].values()}):
+        hop = pb.GatewayAddress(address=host_of(address), port=port_of(address), healthy=True)
+        gateway.tunnels.add(sni=tunnel_name(address), hops=[hop])
+    keys = WATCH_MESH_ENTRY, WATCH_PEER_LINKS, WATCH_TOKEN_ADDRESSES, watch_service(SERVER_SERVICE)
+    return state.read(gateway, *keys)

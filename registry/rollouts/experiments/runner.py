@@ -8,7 +8,7 @@ from functools import partial
 
 import structlog
 
-from weft.protocol.stop_conditions import QUIET_SPAN_S, REQUESTS_MIN
+from weft.protocol.automatic_steps import QUIET_SPAN_S, REQUESTS_MIN
 
 from ...audit.event import Event, Outcome
 from ...audit.log import Audit

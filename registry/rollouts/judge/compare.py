@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator
 from enum import Enum, auto
 from typing import NamedTuple
 
+from weft.protocol.automatic_steps import REQUESTS_MIN
 from weft.protocol.findings import Doubt, Finding, Kind
-from weft.protocol.stop_conditions import REQUESTS_MIN
 from weft.telemetry.histogram import FINE_BOUNDS_S
 
 from ...measurements.calls import (

@@ -6,8 +6,8 @@ from itertools import groupby
 from weft.kernel.durations import format_duration
 from weft.kernel.grpc_status import FAILED, STATUSES
 from weft.kernel.outcomes import NO_GRPC_STATUS
+from weft.protocol.automatic_steps import REQUESTS_MIN
 from weft.protocol.findings import Doubt, Finding, Kind
-from weft.protocol.stop_conditions import REQUESTS_MIN
 
 from ...measurements.tally import status_bit
 

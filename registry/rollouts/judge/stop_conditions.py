@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from weft.protocol.stop_conditions import REQUESTS_MIN
+from weft.protocol.automatic_steps import REQUESTS_MIN
 from weft.telemetry.histogram import FINE_BOUNDS_S
 
 from ...config_entries.stop_conditions import ERROR_RATE, QUANTILES, Condition

@@ -8,8 +8,8 @@ from statistics import fmean, median_low
 from typing import NamedTuple
 
 from weft.kernel.outcomes import OUTSIDE
+from weft.protocol.automatic_steps import REQUESTS_MIN
 from weft.protocol.peers import split_qualified
-from weft.protocol.stop_conditions import REQUESTS_MIN
 
 from ...catalog.state import State
 from ...catalog.tables.change_watches import Baseline, ChangeWatch, Denial, Exposure, Profile

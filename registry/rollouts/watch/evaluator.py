@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from weft.kernel.outcomes import OUTSIDE
+from weft.protocol.automatic_steps import REQUESTS_MIN
 from weft.protocol.findings import Doubt, Finding, Kind
 from weft.protocol.peers import split_qualified
-from weft.protocol.stop_conditions import REQUESTS_MIN
 
 from ...catalog.state import State
 from ...catalog.tables.change_watches import Baseline, ChangeWatch, Exposure, Outcome, Profile

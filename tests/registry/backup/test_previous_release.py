@@ -16,7 +16,7 @@ from tests.support.sources import PROJECT
 SAMPLES = PROJECT / "tests/samples"
 VERIFY = """
 import sys, msgspec
-from registry.backup.subsets import subset_of
+from registry.backup.verification import subset_of
 from registry.catalog import snapshot
 for head, *records in msgspec.msgpack.decode(sys.stdin.buffer.read()):
     subsets = [subset_of(record) for record in records]

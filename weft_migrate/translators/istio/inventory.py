@@ -1,7 +1,7 @@
 """Sorts Kubernetes documents by kind, and finds the services and workloads in them."""
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import compress
 from typing import NamedTuple
@@ -14,7 +14,6 @@ from .. import traffic
 from ..documents import Document
 from ..plan import Level, Plan
 from ..source import Field, add_unique
-from .labels import LabelIndex
 
 _POD_OWNERS = ("Deployment", "StatefulSet", "DaemonSet", "Rollout")
 _PROTOCOLS = {"http": "http", "http2": "http2", "kubernetes.io/h2c": "http2", "grpc": "grpc"}
@@ -387,3 +386,19 @@ def to_protocol(word: str) -> str:
 
 def is_mesh_internal(service_entry: Field) -> bool:
     return service_entry["spec"]["location"].choice("MESH_EXTERNAL", "MESH_INTERNAL") == "MESH_INTERNAL"
+
+
+class LabelIndex[T]:
+    """An index that finds the candidates for a label selector."""
+
+    def __init__(self, labelled: Iterable[tuple[T, Mapping[str, str]]]) -> None:
+        self._all: list[T] = []
+        self._by_label: dict[tuple[str, str], list[T]] = defaultdict(list)
+        for item, labels in labelled:
+            self._all.append(item)
+            for label in labels.items():
+                self._by_label[label].append(item)
+
+    def candidates(self, selector: Mapping[str, str]) -> Sequence[T]:
+        """Returns the items that may match `selector`: those that carry its rarest label, in input order."""
+        return min((self._by_label.get(label, []) for label in selector.items()), key=len, default=self._all)

@@ -8,7 +8,7 @@ from itertools import permutations
 import pytest
 
 from tests.support.control_plane.changes import entry, intentions, router
-from weft.protocol.change_limits import BYTES_MAX, ENTRIES_MAX
+from weft.protocol.changes import BYTES_MAX, ENTRIES_MAX
 
 RESOLVER = entry("resolver", Subsets={"v2": {}})
 TEAM = 'service "orders" { policy = "write", intentions = "write" }'

@@ -11,7 +11,7 @@ from tests.support.control_plane.acl_registry import MANAGEMENT
 from tests.support.control_plane.changes import entry, intentions
 from weft.pb.catalog.v1.peering_pb2 import InvitePeer, RedeemPeeringToken
 from weft.pb.server.v1.server_pb2 import ReportRequest
-from weft.protocol.change_risks import INTENTS
+from weft.protocol.changes import INTENTS
 
 NEW_PROTOCOL = entry("defaults", Protocol="http")
 PEER_ALLOWED = entry("intentions", Sources=[{"Name": "web", "Peer": "west", "Action": "allow"}])

@@ -14,7 +14,7 @@ from dns.message import from_wire, make_query
 from google.protobuf.json_format import ParseDict
 
 from registry.api.mesh import explain
-from registry.api.mesh.tap_redaction import redact_request
+from registry.api.mesh.tap import redact_request
 from registry.catalog.tables.experiments import WATCH_EXPERIMENTS
 from registry.measurements.tally import Edge, Tally
 from registry.processes.settings import AclSettings

@@ -1,12 +1,18 @@
-"""Sans-IO. The names of callers that reach a permissive service without a certificate.
+"""Sans-IO. The names that stand in for a service in figures and logs. No service can have such a name.
 
-No service can have such a name. It says where a call came from, and proves nothing.
+A plaintext caller has reached a permissive service without a certificate. Its name
+says where a call came from, and proves nothing.
 """
 
 OTHER_PLAINTEXT_CALLERS = "(plaintext)"
 """Stands for the addresses beyond a sidecar's limit."""
 
 _PREFIX = "(plaintext "
+
+# In figures of calls, these stand for all services that a token may not read.
+HIDDEN_CALLERS = "(hidden callers)"
+HIDDEN_UPSTREAMS = "(hidden upstreams)"
+HIDDEN = frozenset((HIDDEN_CALLERS, HIDDEN_UPSTREAMS))
 
 
 def plaintext_caller(origin: str) -> str:

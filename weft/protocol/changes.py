@@ -1,4 +1,4 @@
-"""Sans-IO. The risks of a change, as `weft apply` and the registry name them."""
+"""Sans-IO. The limits and the risks of a change, which `weft apply` and the registry both check."""
 
 from collections.abc import Collection, Iterable
 from enum import StrEnum
@@ -8,6 +8,14 @@ from .overrides import ID, describe_refusal
 
 if TYPE_CHECKING:
     from ..answers.config import Finding
+
+# The command line checks these limits before it sends anything.
+ENTRIES_MAX = 2500  # other writes wait while a server applies a change, about 0.4 ms for each entry
+BYTES_MAX = 1024 * 1024  # the entries as compact JSON
+PROBLEMS_MAX = 100  # a response lists at most this many errors, and as many warnings
+WATCH_S_MIN = 5
+WATCH_S_MAX = 3600
+KEY_KEPT_DAYS = 7  # a certificate's old key stays for an undo; another value needs another feature level
 
 
 class Risk(StrEnum):
