@@ -1,9 +1,10 @@
 """Runs a cluster's restore of its own snapshot on a draft, to learn what it would do to access."""
 
 import asyncio
-from collections.abc import Generator, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1.command_pb2 import RestoreTerms
 
 from ..catalog.restore import rehearse_restore
@@ -33,7 +34,7 @@ class Effects(NamedTuple):
     locks_out: bool
 
 
-def effect_of_restore(before: State, after: State, defaults: Defaults) -> Generator[None, None, Effect]:
+def effect_of_restore(before: State, after: State, defaults: Defaults) -> Steps[Effect]:
     shared = yield from share_equal_rows(States(before, after), COMPARED_TABLES)
     return (yield from find_effect(States(before, shared), defaults))
 
@@ -77,9 +78,7 @@ class Rehearsal(NamedTuple):
         leaves += saved.tree_leaves() + after.tree_leaves()
         return Effects(access, revived, still_revoked, lost, locks_out)
 
-    def _locks_out(
-        self, before: State, after: State, rights: RightsComparison | None
-    ) -> Generator[None, None, bool]:
+    def _locks_out(self, before: State, after: State, rights: RightsComparison | None) -> Steps[bool]:
         if rights is None or (self.acl and self.acl.management):  # the servers' own token always works
             return False
         return (yield from rights.has_manager(before)) and not (yield from rights.has_manager(after))

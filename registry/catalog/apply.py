@@ -5,12 +5,11 @@ A command that this version does not know raises UnknownCommand: skipping it wou
 the server must halt.
 """
 
-from collections.abc import Generator
-
 from google.protobuf.unknown_fields import UnknownFieldSet
 from msgspec import Struct
 from msgspec.structs import replace
 
+from weft.kernel.steps import Steps, run_steps
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..errors import REFUSALS, CommandRefused, InvalidCommand, ResultCode, UnknownCommand
@@ -25,7 +24,6 @@ from .request_dedup import CommandResult
 from .schema import new_draft
 from .settling import apply_time_ms
 from .state import State, WatchKey
-from .steps import run_steps
 from .tables.cluster_version import CLUSTER_VERSION, COMMAND_VERSION, ClusterVersion
 from .tables.losses import record_receipt
 from .tables.makers import record_maker
@@ -45,7 +43,7 @@ def apply(state: State, command: Command, index: int) -> Applied:
     return run_steps(apply_steps(state, command, index))
 
 
-def apply_steps(state: State, command: Command, index: int) -> Generator[None, None, Applied]:
+def apply_steps(state: State, command: Command, index: int) -> Steps[Applied]:
     """Applies the command at `index`, as a generator that returns the new state and the result.
 
     A long command, such as a restore, yields about once a millisecond. Raises UnknownCommand.
@@ -79,7 +77,7 @@ def apply_steps(state: State, command: Command, index: int) -> Generator[None, N
     return Applied(next_state, answer, frozenset(draft.touched))
 
 
-def _run(draft: Draft, before: State, command: Command) -> Generator[None, None, str]:
+def _run(draft: Draft, before: State, command: Command) -> Steps[str]:
     value = yield from run_handler(draft, command)
     if command.HasField("author"):
         number = yield from record_change(draft, before, command)

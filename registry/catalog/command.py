@@ -3,11 +3,12 @@
 A retry of a write carries the same `Stamp`. It then gets the first answer and is not applied again.
 """
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
 
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from .draft import Draft
@@ -30,7 +31,7 @@ def new_command(stamp: Stamp) -> Command:
     return Command(version=COMMAND_VERSION, time_ms=stamp.time_ms, request_id=stamp.request_id)
 
 
-Apply = Callable[[Draft, Any], str | Generator[None, None, str]]
+Apply = Callable[[Draft, Any], str | Steps[str]]
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,12 +4,14 @@ A draft keeps secondary indexes current, runs triggers and collects the watch ke
 command is refused, `apply` discards its draft, so no command is applied in part.
 """
 
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Literal
 
 from msgspec.structs import force_setattr
+
+from weft.kernel.steps import Steps
 
 from .rows import Indexes, same_content, with_indexes
 from .state import WATCH_EVERYTHING, State, WatchIndex, WatchKey
@@ -144,7 +146,7 @@ class Draft:
         self.state = state
         self.touched = {WATCH_EVERYTHING}
 
-    def finish(self) -> Generator[None, None, State]:
+    def finish(self) -> Steps[State]:
         """Advances the index of every touched watch key, and returns the new state. Yields between steps."""
         moved = self.state.moved
         tombstones = self.state.tombstones

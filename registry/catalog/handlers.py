@@ -1,7 +1,6 @@
 """Finds the validator or the handler of a command, and runs it."""
 
-from collections.abc import Generator
-
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from .draft import Draft
@@ -21,7 +20,7 @@ def validate(command: Command) -> None:
         run(getattr(command, kind))
 
 
-def run_handler(draft: Draft, command: Command) -> Generator[None, None, str]:
+def run_handler(draft: Draft, command: Command) -> Steps[str]:
     """Returns the answer's value. Raises CommandRefused."""
     kind = str(command.WhichOneof("body"))
     done = _RUN[kind](draft, getattr(command, kind))

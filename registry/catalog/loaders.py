@@ -1,10 +1,12 @@
 """Builds the tables' trees from the records of a snapshot, in linear time and with frequent yields."""
 
 from collections import defaultdict
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import islice
 from operator import itemgetter, lt
 from typing import Any
+
+from weft.kernel.steps import Steps
 
 from ..errors import LogCorrupt
 from .columns import Interner, Run
@@ -17,8 +19,6 @@ STEP_GROUPS = 64
 
 RETIRED_TABLES = frozenset(("peering_mark", "port_mark", "instance_mark"))
 """Tables in the snapshots of 0.5.0 and before that hold no data of their own."""
-
-Steps = Generator[None, None, Any]
 
 
 class TablesLoader:
@@ -48,7 +48,7 @@ class TablesLoader:
         for index in table.secondary:
             self._secondary[index].add(*_keys_and_rows(index, rows, by_name))
 
-    def finish(self) -> Generator[None, None, dict[Slot[Any], Any]]:
+    def finish(self) -> Steps[dict[Slot[Any], Any]]:
         """Builds the trees for `State.slots`. Call this after the last `add`."""
         for table, primary in self._primary.items():
             self._slots[table] = primary.build()
@@ -123,7 +123,7 @@ class _SortingLoader:
             group_keys.append(key)
             group_rows.append(row)
 
-    def build(self) -> Steps:
+    def build(self) -> Steps[Any]:
         loader = Loader[Any]()
         for count, first in enumerate(sorted(self._groups), 1):
             keys, rows = self._groups.pop(first)

@@ -8,13 +8,14 @@ validator accepts, adds a name to `Since` with today's COMMAND_VERSION, keeps th
 a sample log.
 """
 
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import replace
 from enum import IntEnum
 from functools import cache, partial
 
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1 import acl_pb2, acme_pb2, command_pb2, enrolment_pb2, txn_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.catalog.v1.state_pb2 import Node, Service
@@ -59,8 +60,6 @@ from .tables.shared_roles import TOKEN_BLOCKS, require_peering
 from .tables.spare_certificates import update_spares
 from .tags import are_long_tags
 
-Steps = Generator[None, None, str]
-
 SHORT_TXN_OPS_MAX = 64
 
 
@@ -89,7 +88,7 @@ class Since(IntEnum):
     SECRET_GENERATIONS = 51
 
 
-def run_as_then(draft: Draft, before: State, command: Command) -> Steps:
+def run_as_then(draft: Draft, before: State, command: Command) -> Steps[str]:
     """Applies the command to a draft that has `relations_as_then`. Raises CommandRefused."""
     _refuse_as_then(before, command)
     _validate_as_then(draft, command)
@@ -211,7 +210,7 @@ def _intentions_entries(command: Command) -> Iterator[ServiceIntentions]:
 # What had another result then
 
 
-def _handle_as_then(draft: Draft, command: Command) -> Steps:
+def _handle_as_then(draft: Draft, command: Command) -> Steps[str]:
     version = command.version
     match command.WhichOneof("body"):
         case "set_config_entry" | "apply_entries" if version < Since.ORDERED_INTENTIONS:
@@ -235,7 +234,7 @@ def _is_unblocking(consent: acl_pb2.ShareRoles) -> bool:
     return consent.withdraws and consent.HasField("token")
 
 
-def _write_unordered(draft: Draft, command: Command) -> Steps:
+def _write_unordered(draft: Draft, command: Command) -> Steps[str]:
     """Intentions kept their positions, and new ones got none. The handler moves no row without a position."""
     destinations = [entry.name for entry in _intentions_entries(command)]
 
@@ -251,7 +250,7 @@ def _write_unordered(draft: Draft, command: Command) -> Steps:
     return value
 
 
-def _set_order_without_renewal_times(draft: Draft, command: Command) -> Steps:
+def _set_order_without_renewal_times(draft: Draft, command: Command) -> Steps[str]:
     """The command left the fields from `issued_ms` on as they were."""
     old = get_order(draft.state, command.set_acme_order.name)
     later = {name: getattr(old, name) for name in ORDER_FIELDS[ORDER_FIELDS.index("issued_ms") :]}
@@ -262,7 +261,7 @@ def _set_order_without_renewal_times(draft: Draft, command: Command) -> Steps:
     return value
 
 
-def _restore(draft: Draft, command: command_pb2.Restore, version: int) -> Steps:
+def _restore(draft: Draft, command: command_pb2.Restore, version: int) -> Steps[str]:
     before = yield from take_part(draft, command)
     if before is None:
         return ""
@@ -289,7 +288,7 @@ def _claim_exact_name(
     check_name_available(draft, token, command.node)
 
 
-def _record_change_as_then(draft: Draft, before: State, command: Command) -> Steps:
+def _record_change_as_then(draft: Draft, before: State, command: Command) -> Steps[str]:
     if command.version >= Since.FOLDERS:
         return (yield from record_change(draft, before, command))
     revisions = yield from add_revisions(draft, before, command)

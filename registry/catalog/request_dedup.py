@@ -5,11 +5,13 @@ ones never change and are dropped whole, so a command costs one insertion into a
 The index alone decides the generation, so a restored server forgets the same outcomes as the others.
 """
 
-from collections.abc import Generator, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import groupby
 from typing import NamedTuple
 
 from msgspec import Struct, field
+
+from weft.kernel.steps import Steps
 
 from . import limits
 from .tree import Tree
@@ -36,7 +38,7 @@ class ResultCache(Struct, frozen=True):
     older: tuple[_Generation, ...] = ()  # the oldest first
 
     @classmethod
-    def load(cls, items: Iterable[tuple[bytes, CommandResult]]) -> Generator[None, None, ResultCache]:
+    def load(cls, items: Iterable[tuple[bytes, CommandResult]]) -> Steps[ResultCache]:
         """Rebuilds the map from the output of `items`. Yields after each generation (1 to 2 ms of work)."""
         answers = cls()
         for _, group in groupby(items, lambda item: _generation_of(item[1])):

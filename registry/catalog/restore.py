@@ -4,6 +4,7 @@ import hashlib
 import struct
 from collections.abc import Generator, Iterable
 
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
@@ -30,7 +31,6 @@ from .tree import Tree
 
 RESTORE_ID_BYTES = 16
 _LENGTH = struct.Struct(">I")
-Steps = Generator[None, None, str]
 
 
 def restore_part(
@@ -54,7 +54,7 @@ def restore_part(
 
 
 @handles("restore")
-def apply_restore(draft: Draft, command: command_pb2.Restore) -> Steps:
+def apply_restore(draft: Draft, command: command_pb2.Restore) -> Steps[str]:
     """Raft's membership is not in the state, so a restore does not change it."""
     if before := (yield from take_part(draft, command)):
         checked = command.terms.rules_digest
@@ -86,7 +86,7 @@ def _carry_over(
     yield from keep_revocations(draft, before)
 
 
-def take_part(draft: Draft, command: command_pb2.Restore) -> Generator[None, None, State | None]:
+def take_part(draft: Draft, command: command_pb2.Restore) -> Steps[State | None]:
     """Stores one piece of a snapshot. After the last piece, decodes the snapshot, replaces the state, and
     returns the state before. Decoding yields every millisecond."""
     refuse_unless(len(command.id) == RESTORE_ID_BYTES, f"id: must have {RESTORE_ID_BYTES} bytes")

@@ -1,8 +1,9 @@
 """Tells whether the access rules have changed between the check of a restore and its command."""
 
 import hashlib
-from collections.abc import Generator
 from typing import Any
+
+from weft.kernel.steps import Steps
 
 from .state import State
 from .table import Table
@@ -20,7 +21,7 @@ _RULES: tuple[Table[Any], ...] = (
 )
 
 
-def digest_of_rules(state: State) -> Generator[None, None, bytes]:
+def digest_of_rules(state: State) -> Steps[bytes]:
     """Covers the config entries, the ACL rules, and the tokens that were edited. Logins go on during a
     restore, so a new token does not count."""
     digest = hashlib.sha256()

@@ -3,9 +3,9 @@
 It is the only command that may set the log's time back.
 """
 
-from collections.abc import Generator
 from dataclasses import replace
 
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
@@ -41,7 +41,7 @@ def log_time_after(state: State, ran_ms: int, now_ms: int) -> LogTime:
 
 
 @handles("settle_time")
-def apply_settle_time(draft: Draft, command: command_pb2.SettleTime) -> Generator[None, None, str]:
+def apply_settle_time(draft: Draft, command: command_pb2.SettleTime) -> Steps[str]:
     old = draft.state[LOG_TIME]
     now_ms = draft.now_ms
     ran_ms = max(0, command.ran_ms) if old and old.index == command.expected_index else 0

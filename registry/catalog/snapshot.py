@@ -6,12 +6,13 @@ affect the bytes. Encoding yields one record at a time, and the caller decides w
 """
 
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
+from weft.kernel.steps import Steps, run_steps
 from weft.pb.catalog.v1 import state_pb2
 
 from ..errors import LogCorrupt
@@ -20,7 +21,6 @@ from .loaders import TablesLoader, WatchLoader
 from .request_dedup import CommandResult, ResultCache
 from .schema import TABLES
 from .state import State
-from .steps import run_steps
 from .tables.cluster import cluster_from_pb, cluster_to_pb
 from .tables.cluster_version import CLUSTER_VERSION, COMMAND_VERSION
 from .tables.virtual_addresses import highest_address_number, rebuild_free_list
@@ -113,7 +113,7 @@ def decode(records: Iterable[bytes], newest: int = COMMAND_VERSION) -> State:
     return run_steps(decode_steps(records, newest))
 
 
-def decode_steps(records: Iterable[bytes], newest: int = COMMAND_VERSION) -> Generator[None, None, State]:
+def decode_steps(records: Iterable[bytes], newest: int = COMMAND_VERSION) -> Steps[State]:
     """Builds the state from the records of a snapshot, as a generator. Raises LogCorrupt, also if the
     snapshot's cluster had a version above `newest`.
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
 from weft.protocol.automatic_steps import LEADER
 
 from ..catalog.cross_table.entry_versions import encode_version
@@ -23,7 +24,6 @@ from ..catalog.tables.changes import (
 from ..catalog.tables.config_entries import CONFIG_ENTRIES
 from ..config_entries.service_intentions import AUDIT, DefaultIntention
 from ..discovery_chain.chain import EntryKey
-from ..measurements.flows import Steps
 from .access.compare import entry_gains, has_guards
 from .access.finding import States
 from .plan import Plan

@@ -8,12 +8,13 @@ import re
 from collections import Counter
 from collections.abc import Callable
 
+from weft.kernel.steps import Steps
+
 from ..catalog.state import State
 from ..config_entries.entry import Entry
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.service_intentions import ServiceIntentions
 from ..config_entries.shadows import find_shadowed_denies
-from ..measurements.flows import Steps
 from .ignored import ignored_settings
 from .remarks import Flaw
 

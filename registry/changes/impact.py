@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import cache, partial
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
 from weft.protocol.peers import split_qualified
 from weft.protocol.placeholder_names import is_plaintext_caller
 
@@ -15,7 +16,7 @@ from ..config_entries.service_defaults import ServiceDefaults
 from ..config_entries.service_intentions import INTENTION_KINDS
 from ..discovery_chain.chain import EntryKey
 from ..intentions.match import action_for
-from ..measurements.flows import Flow, Pair, Steps, Traffic
+from ..measurements.flows import Flow, Pair, Traffic
 from ..measurements.history import Totals
 from ..measurements.preview import Effect, predict_effects
 from ..measurements.reporter import is_in_mesh, is_placeholder

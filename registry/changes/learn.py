@@ -4,6 +4,8 @@ from collections import defaultdict
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 
+from weft.kernel.steps import Steps
+
 from ..catalog.state import State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, routing_entries
 from ..catalog.tables.intentions import INTENTIONS, WILDCARD, Intention
@@ -15,7 +17,7 @@ from ..config_entries.service_intentions import DefaultIntention, ServiceIntenti
 from ..discovery_chain.chain import ResolverNode
 from ..intentions.entry import read_entry
 from ..intentions.match import action_for
-from ..measurements.flows import Pair, Steps
+from ..measurements.flows import Pair
 from ..measurements.preview import Change, apply_change
 from ..mesh.guards import all_authorizers, defaults_of
 from .methods.permissions import Grant, learn_grants

@@ -5,12 +5,12 @@ from collections.abc import Sequence
 import orjson
 
 from weft.answers import config as answers
+from weft.kernel.steps import run_steps
 from weft.protocol.changes import PROBLEMS_MAX
 
 from ..catalog.cross_table.entry_sets import Write, stage_writes
 from ..catalog.schema import new_draft
 from ..catalog.state import Cluster, State
-from ..catalog.steps import run_steps
 from ..config_entries.kinds import encode_entry, entry_from_json
 from ..errors import MissingEntry, MissingResolver
 from .flaws import find_flaws

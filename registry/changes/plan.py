@@ -9,6 +9,7 @@ from typing import NamedTuple
 import orjson
 
 from weft.answers import config as answers
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1.change_pb2 import ApplyEntries, EntryWrite
 from weft.protocol.changes import BYTES_MAX, ENTRIES_MAX
 
@@ -29,7 +30,6 @@ from ..discovery_chain.chain import EntryKey
 from ..discovery_chain.validate import affected_services
 from ..errors import ImpossibleChain, InvalidCommand
 from ..intentions.entry import read_entry
-from ..measurements.flows import Steps
 from ..mesh import validation
 from ..mesh.gateways.ingress_bindings import Route, check_capacity
 from ..mesh.permissive import check_opening

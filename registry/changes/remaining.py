@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
 from weft.protocol.peers import qualified, split_qualified
 from weft.protocol.ports import ANY_PORT
 
@@ -12,7 +13,6 @@ from ..catalog.tables.intentions import INTENTIONS, WILDCARD, Intention
 from ..config_entries.service_intentions import DefaultIntention
 from ..intentions.groups import expand_groups
 from ..intentions.match import check
-from ..measurements.flows import Steps
 
 
 class AllowedCall(NamedTuple):

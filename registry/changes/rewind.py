@@ -7,6 +7,7 @@ from typing import NamedTuple
 import orjson
 
 from weft.answers import Json
+from weft.kernel.steps import Steps
 from weft.protocol.peers import format_source
 
 from ..catalog.cross_table.entry_sets import Write, stage_writes
@@ -17,7 +18,6 @@ from ..config_entries.kinds import decode_entry
 from ..config_entries.schema import canonical_json
 from ..discovery_chain.chain import EntryKey
 from ..errors import CommandRefused
-from ..measurements.flows import Steps
 
 
 class Version(NamedTuple):

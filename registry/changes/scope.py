@@ -12,6 +12,7 @@ from functools import partial
 from typing import NamedTuple
 
 from weft.kernel.outcomes import OUTSIDE
+from weft.kernel.steps import Steps
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.instance_names import service_of
 from weft.protocol.peers import split_qualified
@@ -28,7 +29,7 @@ from ..config_entries.settings import changed_settings
 from ..discovery_chain.chain import Chain
 from ..discovery_chain.compile import compile_chain, peer_chain
 from ..discovery_chain.validate import affected_services, services_routing_to
-from ..measurements.flows import Pair, Steps
+from ..measurements.flows import Pair
 from ..measurements.reporter import EGRESS
 from ..mesh.compile import ProxyCompiler, Settings, proxy_watch_keys
 from ..mesh.endpoints import application_of

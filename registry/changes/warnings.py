@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from weft.answers import config as answers
 from weft.kernel.durations import format_duration
+from weft.kernel.steps import Steps
 from weft.pb.mesh.v1.mesh_pb2 import Resource
 from weft.protocol.data_planes import Gap, Plane
 
@@ -28,7 +29,7 @@ from ..config_entries.shadows import find_shadowed_rules
 from ..discovery_chain.chain import EntryKey
 from ..discovery_chain.compile import TCP, declared_protocol
 from ..discovery_chain.validate import ROUTING
-from ..measurements.flows import Flow, Steps, Traffic, merge_figures
+from ..measurements.flows import Flow, Traffic, merge_figures
 from ..mesh.dead_ends import DeadEnd, RouteCheck
 from ..mesh.gateways.ingress_status import conditions
 from .effects import changed_effects

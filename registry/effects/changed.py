@@ -3,11 +3,12 @@
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from weft.kernel.steps import Steps
+
 from ..catalog.rows import same_content
 from ..catalog.state import State
 from ..catalog.table import Table
 from ..changes.access.finding import States
-from ..measurements.flows import Steps
 
 
 def changed_rows[R](states: States, table: Table[R]) -> Iterator[tuple[R | None, R | None]]:

@@ -4,6 +4,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any, NamedTuple
 
+from weft.kernel.steps import Steps
+
 from ..catalog.rows import same_content, with_values
 from ..catalog.table import Table
 from ..catalog.tables.acl_policies import POLICIES
@@ -25,7 +27,6 @@ from ..changes.access.compare import access_changes, entry_gains
 from ..changes.access.finding import Finding, Level, States
 from ..discovery_chain.chain import EntryKey
 from ..liveness.cached_tokens import machine_token_name
-from ..measurements.flows import Steps
 from .changed import changed_rows
 from .rights import RightsComparison
 

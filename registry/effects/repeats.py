@@ -4,6 +4,8 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
+
 from ..catalog.cross_table.entry_versions import encode_version
 from ..catalog.state import State
 from ..catalog.tables.changes import CHANGES, REVISIONS_BY_ENTRY, Revision
@@ -15,7 +17,6 @@ from ..changes.access.compare import has_guards
 from ..changes.access.finding import States
 from ..changes.rewind import Version, rewind, source_in
 from ..discovery_chain.chain import EntryKey
-from ..measurements.flows import Steps
 from .effect import Defaults, entry_losses
 
 

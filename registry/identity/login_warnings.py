@@ -1,8 +1,9 @@
 """Sans-IO. Finds auth methods that admit too much, and binding rules that match nobody or grant nothing."""
 
 from collections import Counter
-from collections.abc import Collection, Generator, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
+from weft.kernel.steps import Steps
 from weft.protocol.audiences import NAME_AUDIENCES
 
 from ..catalog.cross_table.login_tokens import has_lost_rule
@@ -73,7 +74,7 @@ def login_warnings(state: State, method: AuthMethod, only: BindingRule | None = 
         )
 
 
-def outliving_tokens(state: State) -> Generator[None, None, dict[str, str]]:
+def outliving_tokens(state: State) -> Steps[dict[str, str]]:
     """Returns a warning for each auth method with tokens whose rule was deleted by an earlier release."""
     accessors: dict[str, list[str]] = {}
     for token in state[TOKENS].values():
@@ -87,9 +88,7 @@ def outliving_tokens(state: State) -> Generator[None, None, dict[str, str]]:
     }
 
 
-def unjudged_warnings(
-    state: State, method: str, rules: Collection[BindingRule]
-) -> Generator[None, None, list[str]]:
+def unjudged_warnings(state: State, method: str, rules: Collection[BindingRule]) -> Steps[list[str]]:
     """Names the logins that a change of these binding rules could not end, because they keep no claims."""
     accessors = yield from find_unjudged_logins(state, method, rules)
     if not accessors:

@@ -1,10 +1,11 @@
 """Sans-IO. Finds the logins that have more rights than a changed binding rule would give them."""
 
-from collections.abc import Collection, Generator
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import fields, replace
 
 from ca.errors import KeyUnusable
+from weft.kernel.steps import Steps
 
 from ..acl.secrets import SecretBox
 from ..catalog.cross_table.login_tokens import is_granted_by
@@ -29,7 +30,7 @@ from .login_rules import (
 
 def find_stale_logins(
     state: State, rule: BindingRule, old: BindingRule | None, box: SecretBox, after_index: int = 0
-) -> Generator[None, None, list[str]]:
+) -> Steps[list[str]]:
     """Returns the accessors of the tokens that must end if `rule` replaces `old`.
 
     It judges the tokens that keep their claims, and that were made after `after_index`.
@@ -48,9 +49,7 @@ def find_stale_logins(
     return stale
 
 
-def find_unjudged_logins(
-    state: State, method: str, rules: Collection[BindingRule]
-) -> Generator[None, None, list[str]]:
+def find_unjudged_logins(state: State, method: str, rules: Collection[BindingRule]) -> Steps[list[str]]:
     """Returns the accessors of the tokens that one of the method's `rules` may have excluded since their
     login. They keep no claims, because an earlier release has made them."""
     config = _config_of(state, method)

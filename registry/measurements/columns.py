@@ -9,7 +9,9 @@ from typing import Any, NamedTuple
 
 import orjson
 
-from .flows import LATENCIES, TOTAL_MAX, Figures, Flow, Pair, Steps, mean_us, sort_arrivals, weighted_log
+from weft.kernel.steps import Steps
+
+from .flows import LATENCIES, TOTAL_MAX, Figures, Flow, Pair, mean_us, sort_arrivals, weighted_log
 from .reasons import DENIED
 
 CHUNK_FLOWS = 250  # flows per compressed chunk; reading one service unpacks only that service's chunks

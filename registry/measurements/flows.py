@@ -2,11 +2,12 @@
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import compress
 from typing import Any, NamedTuple
 
+from weft.kernel.steps import Steps
 from weft.protocol.instance_states import State
 
 from .calls import Calls, given_up
@@ -29,9 +30,6 @@ from .tally import (
     Tally,
 )
 from .window import Batch, Span
-
-type Steps[T] = Generator[None, None, T]
-"""A generator for long work. It yields often, so that its caller can let the event loop run."""
 
 Pair = tuple[str, str]
 Arrival = tuple[str, int, int]

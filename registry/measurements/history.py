@@ -10,8 +10,10 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from weft.kernel.steps import Steps
+
 from .columns import CHUNK_FLOWS, Chunk, Columns, Sum, filter_rows, pack_flows, to_columns
-from .flows import Figures, Flow, LeftOut, Pair, Steps, Traffic, busiest, merge_figures
+from .flows import Figures, Flow, LeftOut, Pair, Traffic, busiest, merge_figures
 
 STEP_S = 10
 HOUR_S = 3600

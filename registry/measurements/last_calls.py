@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 from itertools import chain
 
-from .flows import Steps
+from weft.kernel.steps import Steps
+
 from .history import HOUR_S
 from .operations import UNNAMED
 from .tally import METHOD, Edge, Key, Part, Row

@@ -4,7 +4,9 @@ import math
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
 
-from .flows import Figures, Flow, Pair, Steps, to_figures
+from weft.kernel.steps import Steps
+
+from .flows import Figures, Flow, Pair, to_figures
 from .history import HOUR_S, PAIRS_MAX, STEP_S
 from .tally import INSTANCE, TROUBLE, Edge, Part, Tally
 from .verdict import SLOW, Health, failure_level, is_blocked

@@ -3,11 +3,13 @@
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
+
 from ..catalog.schema import new_draft
 from ..catalog.state import State
 from ..catalog.tables.intentions import INTENTIONS, Intention
 from ..intentions.match import action_for
-from .flows import Pair, Steps
+from .flows import Pair
 from .history import Totals
 from .verdict import intentions_apply
 

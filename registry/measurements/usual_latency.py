@@ -9,8 +9,10 @@ import math
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
+
 from .calls import FAR_SLOWER
-from .flows import Flow, Pair, Steps
+from .flows import Flow, Pair
 from .history import HOUR_S, PAIRS_MAX
 from .verdict import SLOW_CALLS_MIN, is_slow
 

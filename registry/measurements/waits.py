@@ -12,7 +12,9 @@ workers that were busy for a while may all be idle again.
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from .flows import TOTAL_MAX, Flow, Pair, Reports, Steps, sum_batches
+from weft.kernel.steps import Steps
+
+from .flows import TOTAL_MAX, Flow, Pair, Reports, sum_batches
 from .history import HOUR_S, PAIRS_MAX
 from .tally import LONG_WAIT, WAIT, Part, Tally
 

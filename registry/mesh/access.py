@@ -1,11 +1,11 @@
 """Finds the guards between callers and services, compiling only the parts that each query needs."""
 
-from collections.abc import Generator
 from functools import partial
 from typing import NamedTuple
 
 from weft.guards.ingress import IngressGuards
 from weft.guards.kinds import Denial, Guards, intention_guards, port_guards
+from weft.kernel.steps import Steps
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.features import SIDECAR_FEATURES
 from weft.protocol.peers import qualified, split_qualified
@@ -92,7 +92,7 @@ class Gateway(NamedTuple):
     guards: IngressGuards
 
 
-def compile_gateway(state: State, kind: str, name: str) -> Generator[None, None, Gateway]:
+def compile_gateway(state: State, kind: str, name: str) -> Steps[Gateway]:
     """Compiles an ingress gateway, which need not run."""
     plan = ingress_plan(state, kind, name)
     compiler = OutboundCompiler(Memo(), default_allow=True)

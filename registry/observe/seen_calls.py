@@ -15,6 +15,7 @@ from operator import is_
 import structlog
 
 from weft.kernel.errors import WeftError
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1.change_pb2 import NoteCalls
 from weft.protocol.peers import split_qualified
 from weft.protocol.placeholder_names import is_plaintext_caller
@@ -34,7 +35,7 @@ from ..config_entries.checks import NAME
 from ..config_entries.service_intentions import AUDIT
 from ..errors import OutcomeUnknown
 from ..intentions.match import default_action, policy_tables
-from ..measurements.flows import Pair, Steps
+from ..measurements.flows import Pair
 from ..measurements.graph import routed_service
 from ..measurements.reporter import is_in_mesh
 from ..measurements.tally import Edge, Tally

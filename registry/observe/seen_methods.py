@@ -4,6 +4,8 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
+from weft.kernel.steps import Steps
+
 from ..catalog.state import State
 from ..catalog.tables.seen_calls import (
     METHODS_MAX,
@@ -14,7 +16,7 @@ from ..catalog.tables.seen_calls import (
     SeenCall,
     room_for_methods,
 )
-from ..measurements.flows import Pair, Steps
+from ..measurements.flows import Pair
 from ..measurements.operations import is_path
 from ..measurements.tally import Part, Tally
 

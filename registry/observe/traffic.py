@@ -7,13 +7,14 @@ from collections.abc import Awaitable, Callable, Hashable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from weft.kernel.steps import Steps
+
 from ..measurements.flows import (
     Figures,
     Flow,
     LeftOut,
     Pair,
     Reports,
-    Steps,
     Traffic,
     sum_forbidden,
     sum_parts,

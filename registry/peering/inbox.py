@@ -9,6 +9,7 @@ from google.protobuf.message import DecodeError, Message
 
 from ca.bundle import comparable_subject
 from weft.kernel.limits import BUNDLE_ROOTS_MAX, CERTIFICATE_BYTES_MAX
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1.peering_pb2 import ImportFromPeer
 from weft.pb.mesh.v1.mesh_pb2 import Revocations
 from weft.pb.peering.v1 import peering_pb2 as pb
@@ -54,7 +55,7 @@ class Inbox:
         self._acl_sizes: dict[str, int] = {}
         self._acl_bytes = 0
 
-    def inventory(self, state: State) -> Generator[None, None, pb.Inventory]:
+    def inventory(self, state: State) -> Steps[pb.Inventory]:
         """Returns the digests of our imports from this peer. Must run before the first update."""
         key = (self._peering.name,)
         trust = state[PEER_TRUST].get(key)
@@ -74,9 +75,7 @@ class Inbox:
             yield
         return inventory
 
-    def check_update(
-        self, state: State, update: pb.Update
-    ) -> Generator[None, None, tuple[ImportFromPeer, pb.Ack]]:
+    def check_update(self, state: State, update: pb.Update) -> Steps[tuple[ImportFromPeer, pb.Ack]]:
         """Validates an update. Returns the Raft command that stores it, and the Ack for the peer.
 
         An invalid part is refused in the Ack, and holds up no other. A service or the list of gateways then

@@ -5,13 +5,14 @@ with full buffers cannot block each other.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import NoReturn
 
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import WeftError
 from weft.kernel.limits import BUNDLE_ROOTS_MAX
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1.peering_pb2 import PeerFence, PeerServers
 from weft.pb.peering.v1 import peering_pb2 as pb
 from weft.protocol.server_roots import roots_digest
@@ -210,7 +211,7 @@ class Session:
             if command.HasField("trust"):
                 self._beat_now.set()
 
-    async def _run_in_slices[T](self, steps: Generator[None, None, T]) -> T:
+    async def _run_in_slices[T](self, steps: Steps[T]) -> T:
         try:
             while True:
                 ends = self._now() + limits.SLICE_S

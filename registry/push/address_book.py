@@ -5,10 +5,11 @@ node by node. It also remembers the addresses of instances that have just gone, 
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Generator, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from functools import partial
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.features import ADDRESSES
 from weft.protocol.ports import split_port
@@ -76,9 +77,7 @@ class AddressBook:
     def next_expiry_at(self) -> float | None:
         return next((gone.until for gone in self._gone.values()), None)
 
-    def advance(
-        self, state: State, touched: Collection[WatchKey], now: float
-    ) -> Generator[None, None, list[Subscriber]]:
+    def advance(self, state: State, touched: Collection[WatchKey], now: float) -> Steps[list[Subscriber]]:
         """Moves to `state` in steps, and returns the proxies that need a push."""
         if self._state is None and not self._readers:
             return []

@@ -1,12 +1,12 @@
 """Runs long work in slices, because a blocked event loop misses heartbeats and causes elections."""
 
 import asyncio
-from collections.abc import Generator
 
 from weft.kernel.gc_schedule import freeze
+from weft.kernel.steps import Steps
 
 
-async def run_in_slices[T](steps: Generator[None, None, T], slice_s: float, *, lasting: bool = True) -> T:
+async def run_in_slices[T](steps: Steps[T], slice_s: float, *, lasting: bool = True) -> T:
     """Runs the generator, yields to the event loop every `slice_s`, and returns the generator's result.
 
     `lasting` freezes the new objects, so that the garbage collector never walks them.

@@ -3,12 +3,13 @@
 import asyncio
 import heapq
 from collections import deque
-from collections.abc import Callable, Collection, Generator, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from google.protobuf.message import DecodeError
 
 from weft.kernel.errors import invariant
 from weft.kernel.gc_schedule import freeze
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..catalog.apply import Applied, apply_steps
@@ -41,7 +42,7 @@ class StateMachine:
         self._fail = fail
         self._loop = asyncio.get_running_loop()
         self._queue: deque[Entry] = deque()
-        self._in_progress: Generator[None, None, Applied] | None = None  # the entry that is partly applied
+        self._in_progress: Steps[Applied] | None = None  # the entry that is partly applied
         self._queued_index = state.index
         self._waiting: list[tuple[int, int, asyncio.Future[None]]] = []  # a heap by index
         self._count = 0

@@ -3,7 +3,6 @@
 import pytest
 
 from registry.catalog.old_logs import Since
-from registry.catalog.steps import run_steps
 from registry.catalog.tables.intentions import delete_intention
 from registry.changes.effects import changed_effects
 from registry.changes.ignored import ignored_settings
@@ -14,6 +13,7 @@ from tests.registry.mesh.cluster_catalogs import ClusterCatalog, Gateway
 from tests.sidecar.gateways.jwt_rules import PROVIDER
 from tests.support.control_plane.catalog import proxy, service, stamp
 from tests.support.data_plane.ingress import gateway, listener, route
+from weft.kernel.steps import run_steps
 
 
 @pytest.mark.parametrize("is_old", [False, True])

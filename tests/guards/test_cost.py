@@ -1,10 +1,10 @@
 """The warnings of a write cost as much as the change, not as much as the stored rules."""
 
-from registry.catalog.steps import run_steps
 from registry.catalog.tables.intentions import set_intention
 from registry.catalog.tree import Tree
 from registry.changes.access.compare import access_changes
 from tests.support.control_plane.catalog import MemoryCatalog, intention, stamp
+from weft.kernel.steps import run_steps
 
 
 def test_one_new_intention_does_not_scan_the_other_sources(monkeypatch):

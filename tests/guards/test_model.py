@@ -9,7 +9,6 @@ from registry.catalog.cross_table.entries import delete_config_entry, set_config
 from registry.catalog.cross_table.entry_sets import apply_entries
 from registry.catalog.cross_table.history import add_author
 from registry.catalog.named_ports import NamedPort
-from registry.catalog.steps import run_steps
 from registry.catalog.tables.changes import HISTORY_HEAD
 from registry.catalog.tables.intentions import delete_intention
 from registry.changes.access.compare import access_changes
@@ -33,6 +32,7 @@ from tests.registry.mesh.cluster_catalogs import joined
 from tests.support.control_plane.catalog import proxy, service, stamp
 from tests.support.plugins.tiers import first_seeds
 from weft.identity.spiffe import SpiffeId
+from weft.kernel.steps import run_steps
 from weft.pb.catalog.v1.change_pb2 import Author
 
 PORTS = {"plain": 9080, "strict": 9443, "simple": 9090}

@@ -2,13 +2,13 @@
 
 import pytest
 
-from registry.catalog.steps import run_steps
 from registry.changes.access.compare import access_changes
 from registry.changes.access.finding import Level, format_findings
 from registry.changes.ignored import ignored_settings
 from registry.config_entries.kinds import entry_from_json
 from tests.support.control_plane.catalog import MemoryCatalog
 from tests.support.control_plane.proxy_world import put
+from weft.kernel.steps import run_steps
 
 API = {"Name": "api", "Hosts": ["api.a.test"], "Ports": [443], "Sources": ["web"]}
 WEAKENS = "this weakens the egress allow-list with a rule for "

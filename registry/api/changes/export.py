@@ -9,6 +9,7 @@ import orjson
 from weft.answers import Json
 from weft.formats import hcl_writer
 from weft.host.assets import asset_folder
+from weft.kernel.steps import Steps
 
 from ...acl.access import Access
 from ...catalog.cross_table.entry_sets import Write
@@ -19,7 +20,6 @@ from ...changes.plan import build_plan
 from ...config_entries.kinds import KINDS
 from ...config_entries.schema import fields_of
 from ...discovery_chain.chain import EntryKey
-from ...measurements.flows import Steps
 from ...observe.traffic import compute_in_slices
 from ..connect.config import KIND_AND_NAME, KIND_OR_BOTH, EntryJson, parse_kind_name
 from ..connect.config_permission import SEES_READABLE, may_access, may_access_any, require_access

@@ -5,6 +5,7 @@ from functools import partial
 
 from weft.answers import config
 from weft.answers import intentions as answers
+from weft.kernel.steps import Steps
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.changes import PROBLEMS_MAX
 from weft.protocol.dead_ends import describe_dead_end
@@ -18,7 +19,7 @@ from ...changes.certificates import uncovered_hosts
 from ...changes.impact import Impact, assess_impact, loses_plaintext
 from ...changes.plan import Plan
 from ...config_entries.service_intentions import INTENTION_KINDS
-from ...measurements.flows import Flow, Steps, Traffic
+from ...measurements.flows import Flow, Traffic
 from ...measurements.history import HOUR_S
 from ...measurements.preview import NO_CUTS, Effect
 from ...measurements.report_interval import period_s

@@ -9,6 +9,7 @@ from typing import Annotated, TypedDict
 
 from weft.answers import config as answers
 from weft.answers.marks import MAY_BE_EMPTY
+from weft.kernel.steps import Steps
 from weft.protocol.findings import Finding
 
 from ...acl.access import Access
@@ -21,7 +22,6 @@ from ...catalog.tables.changes import CHANGES, REVISIONS, Change, Revision
 from ...changes.access.finding import States
 from ...changes.plan import Plan
 from ...errors import CommandRefused, Conflict
-from ...measurements.flows import Steps
 from ...observe.traffic import compute_in_slices
 from ...rollouts.judge.sentences import NO_DESTINATION
 from ...rollouts.watch.undo import is_irreversible, undo_plan

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Annotated
 
 from weft.answers import intentions as answers
+from weft.kernel.steps import Steps
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.features import METHOD_REPORTS
 
@@ -16,7 +17,6 @@ from ...config_entries.checks import service_or_wildcard
 from ...config_entries.fields import DAY_MS
 from ...config_entries.schema import to_document
 from ...errors import Conflict
-from ...measurements.flows import Steps
 from ...observe.traffic import compute_in_slices
 from ..http import parameters
 from ..http.declare import Routes

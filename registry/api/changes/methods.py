@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from functools import partial
 
 from weft.answers import config as answers
+from weft.kernel.steps import Steps
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.changes import Risk
 
@@ -18,7 +19,6 @@ from ...changes.plan import Plan, stored_entry
 from ...changes.warnings import PlanWarning
 from ...config_entries.entry import Entry
 from ...discovery_chain.chain import EntryKey
-from ...measurements.flows import Steps
 from ...measurements.preview import Effect
 from ..http import can_read, parameters
 from ..http.handling import Call

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from operator import attrgetter
 
 from weft.answers import config as answers
+from weft.kernel.steps import Steps
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.authorizer import Authorizer
@@ -14,7 +15,6 @@ from ...changes.impact import cut_plaintext_calls
 from ...changes.warnings import PlanWarning
 from ...config_entries.service_defaults import ServiceDefaults
 from ...discovery_chain.chain import EntryKey
-from ...measurements.flows import Steps
 from ...mesh.permissive import permissive_services
 from .views import caller_name
 

@@ -11,6 +11,7 @@ import orjson
 from weft.answers import Duration, Schema
 from weft.formats import hcl
 from weft.formats.hcl_lines import find_line
+from weft.kernel.steps import Steps
 from weft.kernel.text import body_as_utf8, normalize_newlines
 from weft.protocol.changes import BYTES_MAX, ENTRIES_MAX, acceptance_error
 
@@ -27,7 +28,6 @@ from ...config_entries.kinds import KINDS
 from ...config_entries.mesh_wide import JwtProvider
 from ...config_entries.sameness import SamenessGroup
 from ...errors import ImpossibleChain, InvalidCommand
-from ...measurements.flows import Steps
 from ..connect.config_permission import may_access, may_access_any, require_access, require_read_on_targets
 from ..http import can_read
 from ..http.errors import BadRequest, LimitExceeded

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from weft.answers import traffic as answers
 from weft.answers.config import Change
+from weft.kernel.steps import Steps
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...catalog.state import State
@@ -14,7 +15,6 @@ from ...catalog.tables.intentions import WILDCARD
 from ...config_entries.canary import ServiceCanary
 from ...config_entries.inbound import parse_time_ms
 from ...config_entries.service_intentions import INTENTION_KINDS
-from ...measurements.flows import Steps
 from ...measurements.history import HOUR_S
 from ..http import can_read
 from ..http.handling import Call

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from weft.answers import config as answers
 from weft.kernel.durations import format_duration
 from weft.kernel.outcomes import OUTSIDE
+from weft.kernel.steps import Steps
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.findings import Finding, grounds
 from weft.protocol.placeholder_names import HIDDEN_CALLERS
@@ -15,7 +16,6 @@ from ...catalog.state import State
 from ...catalog.tables.change_watches import CHANGE_WATCHES, ChangeWatch, Outcome
 from ...catalog.tables.changes import Change, Revision
 from ...changes.diff import field_changes
-from ...measurements.flows import Steps
 from ...measurements.preview import Effect
 from ...rollouts.judge.sentences import describe_all
 from ..http import can_read

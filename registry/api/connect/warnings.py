@@ -5,6 +5,7 @@ from contextlib import suppress
 from functools import partial
 
 from weft.answers import config as answers
+from weft.kernel.steps import Steps
 from weft.protocol.data_planes import Plane
 from weft.protocol.features import XDS_FEATURES
 from weft.protocol.warning_header import warning_header
@@ -26,7 +27,6 @@ from ...discovery_chain.chain import EntryKey
 from ...errors import NotFound
 from ...identity.login_warnings import login_warnings, outliving_tokens, unjudged_warnings
 from ...intentions.entry import list_entries
-from ...measurements.flows import Steps
 from ...mesh.compile import ProxyCompiler, Settings
 from ...mesh.gateways.ingress_status import conditions
 from ...mesh.permissive import describe_opening, is_permissive, permissive_services

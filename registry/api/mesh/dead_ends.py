@@ -2,11 +2,11 @@
 
 from weft.answers import config as answers
 from weft.answers import omit_empty
+from weft.kernel.steps import Steps
 from weft.protocol.dead_ends import NO_INTENTION
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
-from ...measurements.flows import Steps
 from ...mesh.dead_ends import DeadEnd, RouteCheck
 from ...observe.traffic import compute_in_slices
 from ..connect.config import KIND, NAME

@@ -1,12 +1,13 @@
 """`/v1/mesh/graph`: recent calls between services, with the rates and errors that sidecars measured."""
 
 from weft.answers import traffic as answers
+from weft.kernel.steps import Steps
 from weft.protocol.peers import split_qualified
 from weft.protocol.placeholder_names import HIDDEN
 
 from ...acl.authorizer import Authorizer
 from ...catalog.tables.services import SERVICES
-from ...measurements.flows import Pair, Steps, to_figures
+from ...measurements.flows import Pair, to_figures
 from ...measurements.graph import service_and_subset
 from ..http import can_read, parameters
 from ..http.declare import Routes

@@ -5,13 +5,14 @@ from collections.abc import Sequence
 from functools import partial
 from itertools import islice
 
+from weft.kernel.steps import Steps
+
 from ...acl.access import Access
 from ...catalog.tables.intentions import INTENTIONS, WILDCARD, Intention
 from ...changes.access.finding import States
 from ...changes.remaining import AllowedCall, find_allowed_calls
 from ...effects.changed import changed_rows
 from ...intentions.groups import display_name
-from ...measurements.flows import Steps
 from ..http import can_read
 from ..http.handling import Call
 from .known_services import is_in_catalog, similar_service

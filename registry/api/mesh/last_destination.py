@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 
 from weft.guards.kinds import has_denial
+from weft.kernel.steps import Steps
 from weft.protocol.peers import split_qualified
 from weft.protocol.ports import split_port, without_port
 
@@ -15,7 +16,7 @@ from ...catalog.tables.services import SERVICES, SERVICES_BY_NAME, Service, side
 from ...catalog.versions import versions_in_mesh
 from ...changes.access.finding import States
 from ...config_entries.canary import ServiceCanary
-from ...measurements.flows import Flow, Steps
+from ...measurements.flows import Flow
 from ...measurements.report_interval import period_s
 from ...mesh.access import guards_between
 from ...observe.traffic import compute_in_slices

@@ -6,10 +6,11 @@ from collections.abc import Mapping, Sequence
 from itertools import chain
 
 from weft.answers import traffic as answers
+from weft.kernel.steps import Steps
 from weft.protocol.placeholder_names import HIDDEN
 
 from ...acl.access import Access
-from ...measurements.flows import Pair, Steps
+from ...measurements.flows import Pair
 from ...measurements.verdict import Health
 from ...ui.picture.fold import FOLDED, Box, fold
 from ...ui.picture.layers import BOX_HEIGHT, BOX_WIDTH, Curve, Point

@@ -4,19 +4,11 @@ from collections.abc import Iterator
 from operator import itemgetter
 
 from weft.answers import traffic as answers
+from weft.kernel.steps import Steps
 from weft.protocol.instance_states import Rank, State
 
 from ...catalog.tables.checks import CRITICAL, PASSING
-from ...measurements.flows import (
-    NO_FIGURES,
-    Figures,
-    Flow,
-    Reports,
-    Steps,
-    sum_by_method,
-    sum_by_route,
-    to_figures,
-)
+from ...measurements.flows import NO_FIGURES, Figures, Flow, Reports, sum_by_method, sum_by_route, to_figures
 from ...measurements.graph import routed_service
 from ...measurements.tally import Edge, Tally
 from ...measurements.verdict import Health, explain_health, failure_level, health_of

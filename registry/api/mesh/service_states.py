@@ -5,6 +5,7 @@ from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from weft.answers import traffic as answers
+from weft.kernel.steps import Steps
 from weft.protocol.instance_states import REPORTED, Rank, State
 from weft.protocol.peers import split_qualified
 
@@ -14,7 +15,7 @@ from ...catalog.health import ServiceEntry, with_sidecar_checks
 from ...catalog.imported import read_qualified
 from ...catalog.tables.checks import CRITICAL, PASSING
 from ...catalog.tables.services import split_instance_key
-from ...measurements.flows import Callers, Flow, Pair, Steps, merge_figures
+from ...measurements.flows import Callers, Flow, Pair, merge_figures
 from ...measurements.reasons import APP_UNREACHABLE
 from ...measurements.reporter import is_in_mesh
 from ...measurements.verdict import Health, explain_health, failure_level, was_denied

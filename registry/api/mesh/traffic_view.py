@@ -9,6 +9,7 @@ from typing import NamedTuple
 from weft.answers import traffic as answers
 from weft.answers.intentions import Coverage
 from weft.kernel.durations import InvalidDuration, parse_duration_s
+from weft.kernel.steps import Steps
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.peers import split_qualified
 from weft.protocol.placeholder_names import HIDDEN, HIDDEN_CALLERS, HIDDEN_UPSTREAMS
@@ -22,7 +23,7 @@ from ...config_entries.errors import InvalidEntry
 from ...config_entries.inbound import parse_time_ms
 from ...intentions.match import policy_tables
 from ...measurements.failed_checks import FailedChecks
-from ...measurements.flows import NO_FIGURES, Figures, Flow, LeftOut, Pair, Steps, Traffic
+from ...measurements.flows import NO_FIGURES, Figures, Flow, LeftOut, Pair, Traffic
 from ...measurements.history import HOUR_S, STEP_S
 from ...measurements.lateness import Gap
 from ...measurements.origin import failure_origins

@@ -1,11 +1,11 @@
 """Instances that pass their checks, but to which a caller's sidecar cannot connect."""
 
 from weft.answers import traffic as answers
+from weft.kernel.steps import Steps
 
 from ...catalog.health import read_connect_nodes
 from ...catalog.tables.checks import CRITICAL
 from ...catalog.tables.services import SERVICES, split_instance_key
-from ...measurements.flows import Steps
 from ...measurements.tally import UNREACHABLE
 from ..http import can_read
 from .traffic_view import TrafficView

@@ -5,11 +5,12 @@ from collections.abc import Iterable, Sequence
 from functools import cache, partial
 
 from weft.answers import traffic as answers
+from weft.kernel.steps import Steps
 
 from ...catalog.imported import read_qualified
 from ...catalog.state import State
 from ...catalog.tables.checks import CRITICAL
-from ...measurements.flows import Flow, Steps
+from ...measurements.flows import Flow
 from ...measurements.reasons import APP_UNREACHABLE, CONNECT_FAILED, NO_INSTANCE
 from ...mesh.gateways.egress_links import find_egress_link
 from .traffic_view import TrafficView

@@ -5,6 +5,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1.change_pb2 import ApplyEntries, EntryWrite
 from weft.pb.catalog.v1.command_pb2 import Command
 
@@ -51,7 +52,7 @@ def apply_entries(stamp: Stamp, body: ApplyEntries) -> Command:
 
 
 @handles("apply_entries")
-def _apply_entries(draft: Draft, command: ApplyEntries) -> Generator[None, None, str]:
+def _apply_entries(draft: Draft, command: ApplyEntries) -> Steps[str]:
     yield from refuse_if_changed(
         draft.state, ((write.kind, write.name) for write in command.writes), command.since
     )
@@ -96,7 +97,7 @@ def describe_conflict(key: EntryKey, change: Change) -> str:
     return f"change {change.number}{who} has touched {'/'.join(key)}"
 
 
-def stage_writes(draft: Draft, writes: Sequence[Write]) -> Generator[None, None, list[Refusal]]:
+def stage_writes(draft: Draft, writes: Sequence[Write]) -> Steps[list[Refusal]]:
     """Makes all writes, in any order, and then checks the result. Returns what is wrong with it."""
     refusals: list[Refusal] = []
     # Intentions come last, because each is checked against JWT providers and groups as it is stored.

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Generator
 from dataclasses import replace
 
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1.change_pb2 import ApplyEntries, Author
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.protocol.peers import format_source
@@ -62,7 +63,7 @@ def add_author(command: Command, author: Author) -> None:
     command.author.CopyFrom(author)
 
 
-def record_change(draft: Draft, before: State, command: Command) -> Generator[None, None, str]:
+def record_change(draft: Draft, before: State, command: Command) -> Steps[str]:
     """Adds the draft's changes to the history. Returns the change's number, or "" if no entry differs."""
     revisions = yield from add_revisions(draft, before, command)
     for revision in revisions:
@@ -75,7 +76,7 @@ def record_change(draft: Draft, before: State, command: Command) -> Generator[No
     return (yield from add_change(draft, before, command, revisions))
 
 
-def add_revisions(draft: Draft, before: State, command: Command) -> Generator[None, None, list[Revision]]:
+def add_revisions(draft: Draft, before: State, command: Command) -> Steps[list[Revision]]:
     """Stores a revision for each entry that the command has changed, and returns them."""
     one = command.set_intention.intention
     source = command.delete_intention.source or format_source(one.source, one.source_peer, one.source_group)
@@ -88,9 +89,7 @@ def add_revisions(draft: Draft, before: State, command: Command) -> Generator[No
     return revisions
 
 
-def add_change(
-    draft: Draft, before: State, command: Command, revisions: Collection[Revision]
-) -> Generator[None, None, str]:
+def add_change(draft: Draft, before: State, command: Command, revisions: Collection[Revision]) -> Steps[str]:
     """Stores the change that consists of `revisions`, and its watch. Returns its number, or "" if empty."""
     size = sum(revision.size for revision in revisions)
     if not size:

@@ -9,6 +9,7 @@ from typing import Any
 from weft.identity.spiffe import InvalidSpiffeId, SpiffeId
 from weft.kernel.codes import Code
 from weft.kernel.errors import default_code
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1 import peering_pb2 as pb
 from weft.pb.catalog.v1 import state_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -59,7 +60,6 @@ _RESERVED = frozenset(
 _ADDRESS = re.compile(r"(?:\[([0-9A-Fa-f:.]+)\]|([^:\[\]]+)):([1-9][0-9]{0,4})")
 _NEW_TOKEN = "get a new one with `weft peering invite`"
 _LINK_FIELDS = ("connections", "confirmed", "peer_epoch", "acknowledged_root", "is_copy")
-Steps = Generator[None, None, str]
 
 
 def peering_command(**body: Any) -> Builder:
@@ -244,7 +244,7 @@ def _secret_from_pb(secret: pb.PeerSecret) -> SealedSecret:
 
 
 @handles("update_peer_link")
-def _apply_update_link(draft: Draft, command: pb.UpdatePeerLink) -> Steps:
+def _apply_update_link(draft: Draft, command: pb.UpdatePeerLink) -> Steps[str]:
     link = _require_current_link(draft.state, command.fence)
     if command.terminate:
         yield from _delete_peering(draft, link.name)
@@ -277,7 +277,7 @@ def _apply_update_link(draft: Draft, command: pb.UpdatePeerLink) -> Steps:
 
 
 @handles("import_from_peer")
-def _apply_import(draft: Draft, command: pb.ImportFromPeer) -> Steps:
+def _apply_import(draft: Draft, command: pb.ImportFromPeer) -> Steps[str]:
     peer = _require_current_link(draft.state, command.fence).name
     if command.HasField("trust"):
         draft.put(PEER_TRUST, PeerTrust(peer, command.trust))
@@ -308,7 +308,7 @@ def _require_current_link(state: State, fence: pb.PeerFence) -> PeerLink:
 
 
 @handles("delete_peering")
-def _apply_delete(draft: Draft, command: pb.DeletePeering) -> Steps:
+def _apply_delete(draft: Draft, command: pb.DeletePeering) -> Steps[str]:
     link = draft.state[PEER_LINKS].get((command.name,))
     if link is None:
         return ""

@@ -1,11 +1,12 @@
 """Transactions: operations on keys, nodes, services and checks. All of them apply, or none."""
 
 import base64
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from functools import partial
 
 import orjson
 
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1 import kv_pb2, state_pb2, txn_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
@@ -26,7 +27,7 @@ TXN_RESULT_BYTES_MAX = 2 * 1024 * 1024
 """The size limit for the results of a write transaction, which the leader sends as one message."""
 
 _Verb = kv_pb2.KvOp
-_Results = Generator[None, None, list[txn_pb2.TxnResult]]
+_Results = Steps[list[txn_pb2.TxnResult]]
 Failures = list[tuple[int, str]]
 """The index and the error message of each failed operation."""
 
@@ -60,7 +61,7 @@ def is_read(op: txn_pb2.TxnOp) -> bool:
 
 
 @handles("txn")
-def _apply_txn(draft: Draft, command: txn_pb2.Txn) -> Generator[None, None, str]:
+def _apply_txn(draft: Draft, command: txn_pb2.Txn) -> Steps[str]:
     results, failures = yield from run_ops(draft, command)
     if failures:
         raise TransactionRefused(orjson.dumps(failures).decode())
@@ -72,9 +73,7 @@ def _apply_txn(draft: Draft, command: txn_pb2.Txn) -> Generator[None, None, str]
     return base64.b64encode(encoded).decode()
 
 
-def run_ops(
-    draft: Draft, command: txn_pb2.Txn
-) -> Generator[None, None, tuple[list[txn_pb2.TxnResult], Failures]]:
+def run_ops(draft: Draft, command: txn_pb2.Txn) -> Steps[tuple[list[txn_pb2.TxnResult], Failures]]:
     """Runs the operations in order, and returns their results and failures. Each operation sees the changes
     of earlier ones. Raises InvalidCommand for too many operations."""
     refuse_unless(

@@ -1,8 +1,9 @@
 """Finds and revokes what a token has obtained: instances, credentials and the keys of leaves."""
 
-from collections.abc import Collection, Generator
+from collections.abc import Collection
 from dataclasses import dataclass, replace
 
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.protocol.machines import SIDECAR_SUFFIX
@@ -201,7 +202,7 @@ def _apply_record_leaf_holder(draft: Draft, command: command_pb2.RecordLeafHolde
 
 
 @handles("revoke_by_token")
-def _apply_revoke_by_token(draft: Draft, command: command_pb2.RevokeByToken) -> Generator[None, None, str]:
+def _apply_revoke_by_token(draft: Draft, command: command_pb2.RevokeByToken) -> Steps[str]:
     before = draft.state
     spared = without_credential(before, command.accessor_id) if command.only_holders else set()
     for place in _registered_by(before, command.accessor_id):

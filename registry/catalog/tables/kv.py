@@ -4,6 +4,7 @@ from collections.abc import Generator, Iterator
 from dataclasses import dataclass
 from itertools import islice
 
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1 import kv_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
@@ -179,7 +180,7 @@ def _validate_change(command: kv_pb2.ChangeKv) -> None:
 
 
 @handles("change_kv")
-def _apply_change_kv(draft: Draft, command: kv_pb2.ChangeKv) -> Generator[None, None, str]:
+def _apply_change_kv(draft: Draft, command: kv_pb2.ChangeKv) -> Steps[str]:
     op = command.op
     if op.verb == kv_pb2.KvOp.DELETE_TREE:
         yield from delete_tree(draft, op.key)

@@ -3,10 +3,11 @@
 Learning intentions and planning a change both read this record.
 """
 
-from collections.abc import Generator, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1 import change_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.protocol.placeholder_names import OTHER_PLAINTEXT_CALLERS, is_plaintext_caller
@@ -124,7 +125,7 @@ def record_calls(stamp: Stamp, pairs: Iterable[change_pb2.NoteCalls.Pair]) -> Co
 
 
 @handles("note_calls")
-def _apply_note_calls(draft: Draft, command: change_pb2.NoteCalls) -> Generator[None, None, str]:
+def _apply_note_calls(draft: Draft, command: change_pb2.NoteCalls) -> Steps[str]:
     for pair in command.pairs:
         key = pair.destination, pair.source
         old = draft.state[SEEN_CALLS].get(key)
@@ -151,7 +152,7 @@ def _put_plaintext(draft: Draft, pair: change_pb2.NoteCalls.Pair) -> None:
     draft.put(SEEN_PLAINTEXT, SeenCall(*key, old.first_ms if old else draft.now_ms, draft.now_ms))
 
 
-def _put_methods(draft: Draft, pair: change_pb2.NoteCalls.Pair) -> Generator[None, None, bool]:
+def _put_methods(draft: Draft, pair: change_pb2.NoteCalls.Pair) -> Steps[bool]:
     """Records the pair's methods as called now. Returns False if a size limit left some of them out."""
     key = pair.destination, pair.source
     new = [method for method in pair.methods if (*key, method) not in draft.state[SEEN_METHODS]]

@@ -1,9 +1,9 @@
 """What an operator has decided about shared roles: exports, accepted peers, and blocked tokens."""
 
-from collections.abc import Generator
 from dataclasses import dataclass, replace
 from typing import Any
 
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1.acl_pb2 import ShareRoles
 from weft.pb.catalog.v1.command_pb2 import Command
 
@@ -139,7 +139,7 @@ def _validate_share_roles(command: ShareRoles) -> None:
 
 
 @handles("share_roles")
-def _apply_share_roles(draft: Draft, command: ShareRoles) -> Generator[None, None, str]:
+def _apply_share_roles(draft: Draft, command: ShareRoles) -> Steps[str]:
     state = draft.state
     peer = command.peer
     if command.withdraws and command.HasField("token"):

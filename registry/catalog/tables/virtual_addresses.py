@@ -9,12 +9,13 @@ If a service sets DialedDirectly, each of its instances gets a number too, under
 Addresses and the reuse delay are each switched on by a command, so the logs from before replay without them.
 """
 
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 from itertools import chain
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.protocol.instance_names import is_nameable, split_instance, with_instance
@@ -165,7 +166,7 @@ def enable_reuse_delay(stamp: Stamp) -> Command:
 
 
 @handles("give_addresses")
-def _apply_give_addresses(draft: Draft, command: command_pb2.GiveAddresses) -> Generator[None, None, str]:
+def _apply_give_addresses(draft: Draft, command: command_pb2.GiveAddresses) -> Steps[str]:
     """Assigns addresses in the order of names. Services with endpoints come first."""
     if command.rest:
         draft.put_single(ADDRESS_HEAD, AddressHead(rest=True))

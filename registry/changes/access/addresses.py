@@ -4,11 +4,11 @@ from collections.abc import Collection, Iterable, Iterator
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ...catalog.tables.config_entries import get_config
 from ...config_entries.mesh_wide import Egress, EgressRule
-from ...measurements.flows import Steps
 from .finding import Finding, Level, States
 
 Network = IPv4Network | IPv6Network

@@ -8,13 +8,14 @@ from collections.abc import Collection, Iterator
 from itertools import chain
 from typing import Any
 
+from weft.kernel.steps import Steps
+
 from ...catalog.state import State
 from ...catalog.tables.config_entries import get_config
 from ...config_entries.affects import Guards, Weakened
 from ...config_entries.kinds import KINDS
 from ...config_entries.settings import changed_settings, declared_effects
 from ...discovery_chain.chain import EntryKey
-from ...measurements.flows import Steps
 from .addresses import diff_egress
 from .finding import Finding, Guarding, Level, States
 from .gateways import diff_gateways

@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import chain
 
+from weft.kernel.steps import Steps
 from weft.protocol.ports import with_port
 
 from ...catalog.state import State
@@ -16,7 +17,7 @@ from ...config_entries.kinds import KINDS
 from ...config_entries.service_defaults import ServiceDefaults
 from ...discovery_chain.chain import EntryKey
 from ...discovery_chain.compile import TCP
-from ...measurements.flows import Figures, Flow, Steps
+from ...measurements.flows import Figures, Flow
 from ...measurements.verdict import intentions_apply
 from ...mesh.access import guarded_ports
 from ...mesh.ports import default_port_of, ports_of, protocol_of

@@ -3,12 +3,13 @@
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
+
 from ...catalog.state import State
 from ...catalog.tables.intentions import WILDCARD
 from ...catalog.tables.seen_calls import SEEN_CALLS, SEEN_METHODS, SeenCall
 from ...config_entries.service_intentions import Permission
 from ...intentions.match import action_for
-from ...measurements.flows import Steps
 from .decisions import Decider, Denied
 from .record import calls_at, last_unnamed_ms
 

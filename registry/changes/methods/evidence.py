@@ -3,9 +3,10 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
+
 from ...catalog.state import State
 from ...catalog.tables.seen_calls import SeenMethod
-from ...measurements.flows import Steps
 from .record import StandIns, find_stand_ins, gets_only_grpc, methods_at
 from .rules import Rule, recording_services
 

@@ -7,13 +7,14 @@ from itertools import groupby
 from operator import attrgetter
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
+
 from ...catalog.state import State
 from ...catalog.tables.seen_calls import SeenMethod
 from ...config_entries.entry import Entry
 from ...config_entries.ingress_routes import HttpRoute
 from ...config_entries.service_intentions import Permission, ServiceIntentions
 from ...intentions.match import action_for
-from ...measurements.flows import Steps
 from .decisions import Decider, Denied
 from .evidence import Evidence
 from .record import HEALTH, methods_at

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.peers import split_qualified
 
@@ -12,7 +13,6 @@ from ...catalog.tables.services import SERVICES_BY_CONNECT
 from ...config_entries.matching import GrpcRules
 from ...config_entries.service_intentions import PERMISSIONS_MAX, Permission
 from ...intentions.match import action_for
-from ...measurements.flows import Steps
 from ...measurements.reporter import is_in_mesh
 from ...mesh.ports import ports_of, protocol_of
 from .record import HEALTH, REFLECTION, calls_at, last_unnamed_ms

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 
 from weft.kernel.grpc_status import HEALTH_SERVICE
+from weft.kernel.steps import Steps
 from weft.protocol.peers import qualified
 
 from ...catalog.state import State
@@ -13,7 +14,6 @@ from ...catalog.tables.seen_calls import RETENTION_DAYS, SEEN_CALLS, SEEN_METHOD
 from ...config_entries.fields import DAY_MS
 from ...discovery_chain.chain import Chain, ChainRoute, ResolverNode, RouterNode, SplitterNode
 from ...errors import ImpossibleChain
-from ...measurements.flows import Steps
 from ...mesh import health_access
 from ..scope import chain_of
 

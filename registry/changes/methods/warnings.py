@@ -5,12 +5,12 @@ from difflib import SequenceMatcher
 from typing import NamedTuple
 
 from weft.kernel.grpc_status import STATUSES
+from weft.kernel.steps import Steps
 from weft.proxy_rules.matches import matches_path
 
 from ...config_entries.entry import Entry
 from ...config_entries.ingress_routes import HttpRoute
 from ...config_entries.routing import ServiceRouter
-from ...measurements.flows import Steps
 from ...mesh.ports import protocol_of
 from .evidence import Evidence
 from .record import HEALTH, REFLECTION

@@ -4,8 +4,10 @@ import math
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 
+from weft.kernel.steps import Steps
+
 from ...measurements.calls import FAILED
-from ...measurements.flows import Figures, Reports, Steps, to_figures
+from ...measurements.flows import Figures, Reports, to_figures
 from ...measurements.operations import ROUTE, UNNAMED, Operation, called_operation
 from ...measurements.sample import Sample
 from ...measurements.tally import METHOD, Row, Tally

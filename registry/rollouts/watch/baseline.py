@@ -8,6 +8,7 @@ from statistics import fmean, median_low
 from typing import NamedTuple
 
 from weft.kernel.outcomes import OUTSIDE
+from weft.kernel.steps import Steps
 from weft.protocol.automatic_steps import REQUESTS_MIN
 from weft.protocol.peers import split_qualified
 
@@ -21,7 +22,7 @@ from ...changes.plan import Plan
 from ...changes.scope import chain_of
 from ...intentions.match import action_for
 from ...measurements.calls import Calls
-from ...measurements.flows import NO_FIGURES, Figures, Pair, Steps, Traffic
+from ...measurements.flows import NO_FIGURES, Figures, Pair, Traffic
 from ...measurements.gauges import LATE_S
 from ...measurements.history import HOUR_S
 from ...measurements.preview import Effect

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from weft.kernel.outcomes import OUTSIDE
+from weft.kernel.steps import Steps
 from weft.protocol.automatic_steps import REQUESTS_MIN
 from weft.protocol.findings import Doubt, Finding, Kind
 from weft.protocol.peers import split_qualified
@@ -22,7 +23,7 @@ from ...catalog.tables.change_watches import Baseline, ChangeWatch, Exposure, Ou
 from ...changes.scope import chain_of
 from ...intentions.match import action_for
 from ...measurements.calls import FAR_SLOWER, SLOWER
-from ...measurements.flows import Pair, Steps
+from ...measurements.flows import Pair
 from ...measurements.gauges import LATE_S
 from ...measurements.graph import routed_service
 from ...measurements.operations import UNNAMED, called_operation

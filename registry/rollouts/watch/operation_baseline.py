@@ -8,13 +8,15 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
+
 from ...catalog.state import State
 from ...catalog.tables.changes import CHANGES, REVISIONS
 from ...changes.scope import chain_of
 from ...config_entries.kinds import decode_entry
 from ...config_entries.routing import ServiceRouter
 from ...measurements.calls import NO_CALLS, Calls
-from ...measurements.flows import Pair, Steps
+from ...measurements.flows import Pair
 from ...measurements.operations import ROUTE, UNNAMED, Operation, called_operation
 from ...measurements.tally import METHOD, Edge, Key, Part, Row, Tally
 from ...measurements.window import Span

@@ -5,6 +5,8 @@ from dataclasses import replace
 
 import orjson
 
+from weft.kernel.steps import Steps
+
 from ...catalog.cross_table.entry_sets import Write, describe_conflict
 from ...catalog.cross_table.entry_versions import encode_version
 from ...catalog.state import State
@@ -20,7 +22,6 @@ from ...config_entries.schema import canonical_json
 from ...config_entries.service_defaults import ProxyDefaults, ServiceDefaults
 from ...discovery_chain.chain import EntryKey
 from ...errors import Conflict, InvalidCommand
-from ...measurements.flows import Steps
 from ..way_back.destinations import ROUTING_KINDS
 
 

@@ -4,6 +4,7 @@ from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from weft.kernel.steps import Steps
 from weft.pb.mesh.v1.mesh_pb2 import Endpoint
 from weft.protocol.peers import qualified
 
@@ -23,7 +24,6 @@ from ...config_entries.shadows import is_catch_all
 from ...discovery_chain.chain import Chain, EntryKey, RouterNode, SplitterNode, Target
 from ...discovery_chain.validate import ROUTING, affected_services
 from ...intentions.match import action_for
-from ...measurements.flows import Steps
 from ...mesh.endpoints import build_endpoints, subset_of
 from ...mesh.gateways.egress_links import find_egress_link
 

@@ -5,7 +5,6 @@ import pytest
 from registry.catalog.cross_table.leaked_keys import renew_leaked
 from registry.catalog.restore import rehearse_restore
 from registry.catalog.schema import new_draft
-from registry.catalog.steps import run_steps
 from registry.catalog.tables.acme_orders import get_order
 from registry.catalog.tables.spare_certificates import SPARES
 from tests.registry.acme.catalog_with_spares import CatalogWithSpares, names
@@ -13,6 +12,7 @@ from tests.support.control_plane.acl_registry import MANAGEMENT, guarded_registr
 from tests.support.control_plane.catalog import stamp
 from tests.support.identity.acme import inline, ordered
 from tests.support.refusals import id_in
+from weft.kernel.steps import run_steps
 from weft.pb.catalog.v1.command_pb2 import RestoreTerms
 
 pytestmark = pytest.mark.invariant("revocation")

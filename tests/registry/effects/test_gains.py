@@ -7,7 +7,6 @@ import pytest
 
 from registry.backup.rehearsal import effect_of_restore
 from registry.catalog.schema import new_draft
-from registry.catalog.steps import run_steps
 from registry.catalog.tables.acl_auth_methods import AUTH_METHODS, AuthMethod
 from registry.catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
 from registry.catalog.tables.acl_policies import POLICIES, Policy
@@ -20,6 +19,7 @@ from registry.catalog.tables.shared_roles import ROLE_EXPORTS, ROLE_IMPORTS, Rol
 from registry.config_entries.kinds import decode_entry
 from registry.effects.effect import Defaults
 from tests.support.control_plane.catalog import MemoryCatalog, root
+from weft.kernel.steps import run_steps
 
 TABLES = {
     AuthMethod: AUTH_METHODS,

@@ -6,7 +6,6 @@ import pytest
 
 from registry.catalog import snapshot
 from registry.catalog.cross_table.entries import delete_config_entry, set_config_entry
-from registry.catalog.steps import run_steps
 from registry.catalog.tables.group_intentions import GROUP_INTENTIONS
 from registry.catalog.tables.intentions import INTENTIONS, delete_intention, set_intention
 from registry.catalog.tables.services import TERMINATING_GATEWAY
@@ -24,6 +23,7 @@ from sidecar.policy.authorize import Authorizer
 from tests.registry.mesh.cluster_catalogs import ClusterCatalog, Gateway
 from tests.support.control_plane.catalog import intention, proxy, service, stamp
 from weft.identity.spiffe import SpiffeId
+from weft.kernel.steps import run_steps
 from weft.protocol.peers import qualified, split_source
 
 SAYS = {

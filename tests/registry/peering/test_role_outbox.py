@@ -4,7 +4,6 @@ from dataclasses import replace
 
 from registry.catalog.schema import new_draft
 from registry.catalog.state import Cluster, State
-from registry.catalog.steps import run_steps
 from registry.catalog.tables.acl_roles import ROLES
 from registry.catalog.tables.acl_tokens import TOKENS
 from registry.catalog.tables.peerings import Peering
@@ -13,6 +12,7 @@ from registry.peering import limits
 from registry.peering.admission import digest
 from registry.peering.role_outbox import RoleOutbox
 from tests.support.control_plane.acl import acl_id, acl_rows
+from weft.kernel.steps import run_steps
 
 WEST = Peering("west", trust_domain="west.weft")
 

@@ -7,7 +7,6 @@ from dataclasses import replace
 
 from registry.catalog.apply import dry_run
 from registry.catalog.cross_table.entries import set_config_entry
-from registry.catalog.steps import run_steps
 from registry.catalog.tables.services import Upstream
 from registry.config_entries.api_rules import parse_client_entry
 from registry.config_entries.kinds import encode_entry
@@ -17,6 +16,7 @@ from tests.registry.mesh.cluster_catalogs import SUBSETS, joined
 from tests.support.control_plane.catalog import proxy, stamp
 from tests.support.control_plane.proxy_world import add_instance, compiled
 from tests.support.identity.tokens import jwks
+from weft.kernel.steps import run_steps
 
 TRIES_MAX = 200
 ODD_TRIES = 40  # for each entry; most are refused

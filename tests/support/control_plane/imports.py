@@ -1,13 +1,13 @@
 """A catalog with imports, made without a stream."""
 
 from registry.catalog.schema import new_draft
-from registry.catalog.steps import run_steps
 from registry.catalog.tables.checks import check_to_pb
 from registry.catalog.tables.imported_services import IMPORTED_SERVICES, ImportedService
 from registry.catalog.tables.nodes import node_to_pb
 from registry.catalog.tables.peerings import PEERINGS, Peering
 from registry.catalog.tables.services import service_to_pb
 from tests.support.control_plane.catalog import MemoryCatalog, check, node, proxy, service
+from weft.kernel.steps import run_steps
 from weft.pb.peering.v1.exports_pb2 import ExportedService
 
 PEER_ADDRESS = "10.9.0.1"

@@ -13,7 +13,6 @@ from registry.api.changes.export import collect_entries
 from registry.catalog.apply import apply
 from registry.catalog.cross_table.entry_sets import apply_entries
 from registry.catalog.named_ports import NamedPort
-from registry.catalog.steps import run_steps
 from registry.catalog.tables.services import SERVICES
 from registry.changes.plan import build_plan, read_entries
 from registry.changes.roles import ROLES
@@ -28,6 +27,7 @@ from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
 from tests.support.control_plane.catalog import proxy, service, stamp
 from tests.support.data_plane.ingress import SHOP
 from weft.formats.json_fields import canonical_key
+from weft.kernel.steps import run_steps
 from weft_cli.folders.files import read_folder, write_folder
 
 ROUNDS_MAX, DRAWS_MAX = 100, 50

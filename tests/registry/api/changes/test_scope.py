@@ -4,13 +4,13 @@ from unittest.mock import Mock
 
 import orjson
 
-from registry.catalog.steps import run_steps
 from registry.changes.plan import build_plan, read_entries
 from registry.changes.scope import compute_scope
 from registry.mesh import outbound
 from registry.mesh.compile import ProxyCompiler
 from tests.support.control_plane.changes import entry
 from tests.support.control_plane.registry import service
+from weft.kernel.steps import run_steps
 
 
 async def test_plan_scope_includes_service_whose_named_port_is_on_one_instance(shop):

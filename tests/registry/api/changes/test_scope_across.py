@@ -8,7 +8,6 @@ import orjson
 import pytest
 
 from registry.catalog.cross_table.entry_sets import Write
-from registry.catalog.steps import run_steps
 from registry.changes.impact import assess_impact
 from registry.changes.plan import build_plan, read_entries
 from registry.changes.scope import Scope, compute_scope
@@ -25,6 +24,7 @@ from tests.registry.mesh.cluster_catalogs import joined
 from tests.support.control_plane.catalog import proxy, service
 from tests.support.control_plane.changes import entry
 from tests.support.control_plane.proxy_world import KEY
+from weft.kernel.steps import run_steps
 
 LOCAL, TO_PEER, FROM_PEER = ("web", "orders"), ("web", "orders@west"), ("web@west", "orders")
 TO_WEB = "audit", "web"

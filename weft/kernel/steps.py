@@ -2,8 +2,11 @@
 
 from collections.abc import Generator
 
+type Steps[T] = Generator[None, None, T]
+"""Long work that returns a T. It yields often, so that its caller can let the event loop run."""
 
-def run_steps[T](steps: Generator[None, None, T]) -> T:
+
+def run_steps[T](steps: Steps[T]) -> T:
     while True:
         try:
             next(steps)
