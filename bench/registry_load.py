@@ -30,7 +30,7 @@ from registry.catalog.tables.services import Service
 from registry.replica import connection
 from registry.replica.flusher import Flusher
 from registry.replica.handshake import PROTOCOL
-from registry.replica.link import Link, Peer
+from registry.replica.link import Peer, RaftLink
 from registry.replica.peer_tls import PeerContexts, PeerTls
 from weft.pb.raft.v1 import raft_pb2 as raft
 from weft.pb.vendor.etcd.v3 import rpc_pb2 as etcd
@@ -80,7 +80,7 @@ class Target(Protocol):
 class WeftTarget:
     """The leader of a Weft cluster: writes over the servers' own protocol, reads of a row over HTTP."""
 
-    def __init__(self, told: dict[str, Any], link: Link, http: str, version: int) -> None:
+    def __init__(self, told: dict[str, Any], link: RaftLink, http: str, version: int) -> None:
         self._link = link
         self._version = version
         self._address = http
@@ -98,7 +98,7 @@ class WeftTarget:
                 opened = await _identify(address, contexts)
                 about = opened.identity
                 if about.cluster_id and about.leader == about.address:
-                    link = Link(
+                    link = RaftLink(
                         Peer(about.server_id, address), _opening(about), contexts, random.random, Flusher()
                     )
                     while not link.is_connected and time.monotonic() < deadline:  # noqa: ASYNC110 - no event

@@ -10,7 +10,7 @@ from weft_cli.client.wording import format_names
 from weft_cli.views.automatic_steps import is_stuck, stuck_changes
 from weft_cli.views.figures import failure_rate, format_failing_since, format_operation, unusual_waits
 
-from .finding import Finding, note, problem
+from .finding import DoctorFinding, note, problem
 from .remedies import Remedies
 
 # A person may decide to keep a stuck change, which leaves no trace. A watch lasts for up to one hour.
@@ -34,7 +34,7 @@ def has_outage(graph: Graph) -> bool:
 
 def check_failing_services(
     graph: Graph, latest: Graph | None, explained: Collection[str], remedies: Remedies
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     """Reports the services at which failures begin. `explained` are those that another finding covers.
 
     `latest` is the graph of the last few seconds. An outage that goes on there is a problem. Other failures
@@ -59,7 +59,7 @@ def check_failing_services(
 
 def check_stuck_steps(
     canaries: Iterable[CanaryEntry], changes: Iterable[Change], now: datetime, remedies: Remedies
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     """Reports each rollback or undo that the leader could not carry out."""
     for canary in filter(is_stuck, canaries):
         reason = canary["Status"]["History"][-1]["Reason"]

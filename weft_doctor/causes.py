@@ -27,7 +27,7 @@ from weft_instance.supervisor.core import IN_SERVICE, UNROUTED
 
 from . import checks, cluster, instances, queries, troubles, units
 from .cluster import Reachability, Server
-from .finding import Finding, has_problem, is_consequence, limit_findings, problem, unchecked
+from .finding import DoctorFinding, has_problem, is_consequence, limit_findings, problem, unchecked
 from .local_proxies import probe_local_proxies, with_recent_failures
 from .machine import Machine, is_local_address, token_file, with_own_process
 from .own_process import find_own_process
@@ -39,7 +39,7 @@ from .troubles import Report
 
 def run_checks(
     machine: Machine, api: ApiClient, flags: str, *, is_given: bool, shares_token: bool = True
-) -> list[Finding]:
+) -> list[DoctorFinding]:
     """Runs all checks against the registry `api`, and returns the findings. `flags` point suggested commands
     at that registry. `shares_token` means that those commands will use the same token as `api`. `is_given`
     means that the user named the registry's address."""
@@ -50,7 +50,7 @@ def run_checks(
 
 class _Diagnosis:
     def __init__(self, machine: Machine, api: ApiClient, flags: str, shares_token: bool) -> None:
-        self.findings: list[Finding] = []
+        self.findings: list[DoctorFinding] = []
         self._explained: set[str] = set()
         self._machine = machine
         self._api = api
@@ -157,13 +157,13 @@ class _Diagnosis:
             if finding.level == "problem" or not is_consequence(finding, self._explained)
         ]
 
-    def _add(self, findings: Iterable[Finding], *, is_cause: bool = False) -> None:
+    def _add(self, findings: Iterable[DoctorFinding], *, is_cause: bool = False) -> None:
         for finding in findings:
             if is_cause or not is_consequence(finding, self._explained):
                 self.findings.append(finding)
                 self._explained.update(finding.explains if finding.level == "problem" else ())
 
-    def _add_limited(self, findings: Iterable[Finding]) -> None:
+    def _add_limited(self, findings: Iterable[DoctorFinding]) -> None:
         causes = (finding for finding in findings if not is_consequence(finding, self._explained))
         self._add(limit_findings(causes, self._remedies.run_weft("members")))
 
@@ -200,7 +200,7 @@ class _Diagnosis:
             *(Report(self._node, "doctor", "", part, troubles.HUNG, subject) for part, subject in met),
         ]
 
-    def _check_frozen_registry(self) -> Iterator[Finding]:
+    def _check_frozen_registry(self) -> Iterator[DoctorFinding]:
         unit = next((name for name in (SERVER, AGENT) if self._is_own and name in self._machine.units), "")
         if self._is_frozen and (not unit or self._machine.units[unit].is_running):
             role = unit.removeprefix("weft-") or (self._process.role if self._process else "registry")
@@ -344,7 +344,7 @@ class _Diagnosis:
         ahead = sorted(server.ahead_s for server in self._ours or [self._registry])
         return utc_now() + timedelta(seconds=ahead[len(ahead) // 2])
 
-    def _check_certificates(self) -> Iterator[Finding]:
+    def _check_certificates(self) -> Iterator[DoctorFinding]:
         servers: Sequence[Server] = self._ours or [replace(self._registry, name=self._registry.host)]
         datacenter = self._condition.get("Datacenter") or self._membership.get("Datacenter")
         datacenter = datacenter or self._machine.settings.get("datacenter", "dc1")
@@ -359,7 +359,7 @@ class _Diagnosis:
         ]
         yield from [finding for finding in findings if finding.level != "ok"] or findings[:1]
 
-    def _check_unit_tokens(self) -> Iterator[Finding]:
+    def _check_unit_tokens(self) -> Iterator[DoctorFinding]:
         if self._is_own:
             for unit, secret in self._machine.tokens.items():
                 if fault := self._judge_token(secret, self._machine.units.get(unit)):
@@ -391,7 +391,7 @@ class _Diagnosis:
 
     def _check_mesh(self) -> None:
         self.findings.append(
-            Finding("ok", f"the registry at {self._api.registry} answers, and {self._leader} leads")
+            DoctorFinding("ok", f"the registry at {self._api.registry} answers, and {self._leader} leads")
         )
         try:
             if self._connect_error:
@@ -407,7 +407,7 @@ class _Diagnosis:
             if not has_problem(self.findings):
                 self._add([problem(f"the registry stopped answering: {error}")])
 
-    def _report_no_registry(self, *, is_needed: bool) -> Iterator[Finding]:
+    def _report_no_registry(self, *, is_needed: bool) -> Iterator[DoctorFinding]:
         registry = self._api.registry
         remedies = self._remedies
         steps = [remedies.show_log(remedies.here)] if self._is_own else []

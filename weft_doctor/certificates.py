@@ -6,14 +6,16 @@ from datetime import datetime
 from weft.answers.config import AcmeEntry, SiteCertificate
 from weft_cli.client.wording import format_names
 
-from .finding import Finding, note, problem
+from .finding import DoctorFinding, note, problem
 from .remedies import Remedies
 
 PATH = "/v1/config/acme-certificate"
 HOSTS_PATH = "/v1/mesh/certificates"
 
 
-def check_acme_orders(entries: Sequence[AcmeEntry], now: datetime, remedies: Remedies) -> Iterator[Finding]:
+def check_acme_orders(
+    entries: Sequence[AcmeEntry], now: datetime, remedies: Remedies
+) -> Iterator[DoctorFinding]:
     running = next((entry["Name"] for entry in entries if entry["Status"]["Ordering"]), "")
     for entry in entries:
         name = f"acme-certificate {entry['Name']}"
@@ -39,7 +41,7 @@ def check_acme_orders(entries: Sequence[AcmeEntry], now: datetime, remedies: Rem
         elif has_expired:
             yield problem(f"{name} expired at {ends}, and its renewal is due", step)
         elif ends:
-            yield Finding("ok", f"{name} is valid until {ends}")
+            yield DoctorFinding("ok", f"{name} is valid until {ends}")
         elif status["Ordering"]:
             yield note(f"{name} is being ordered", step)
         elif running:
@@ -49,7 +51,7 @@ def check_acme_orders(entries: Sequence[AcmeEntry], now: datetime, remedies: Rem
             yield note(f"{name} is not issued yet; an order needs {needs}", step)
 
 
-def check_hosts(rows: Sequence[SiteCertificate], remedies: Remedies) -> Iterator[Finding]:
+def check_hosts(rows: Sequence[SiteCertificate], remedies: Remedies) -> Iterator[DoctorFinding]:
     troubled: dict[tuple[str, str], list[str]] = {}
     for row in rows:
         if trouble := _describe_problem(row):
@@ -60,7 +62,7 @@ def check_hosts(rows: Sequence[SiteCertificate], remedies: Remedies) -> Iterator
         yield problem(text, remedies.run_weft(f"config read {gateway}"))
     if rows and not troubled:
         ends = min(row["NotAfter"] for row in rows)
-        yield Finding("ok", f"each gateway host has a valid certificate; the first expires at {ends}")
+        yield DoctorFinding("ok", f"each gateway host has a valid certificate; the first expires at {ends}")
 
 
 def _describe_problem(row: SiteCertificate) -> str:

@@ -22,7 +22,7 @@ from weft_cli.views.failing_checks import format_check, is_maintenance
 from weft_instance.supervisor import exposure
 
 from .cluster import format_span
-from .finding import Finding, Step, limit_findings, note, problem
+from .finding import DoctorFinding, Step, limit_findings, note, problem
 from .remedies import BACKUP_KEYS, BACKUPS, Remedies, run_doctor_on
 
 if TYPE_CHECKING:
@@ -41,12 +41,12 @@ STILL_SERVING = "keep getting mesh calls for as long as they answer, but DNS omi
 RENEW_CHAIN = "have a new request signed, and install the answer with weft ca install-chain"
 
 
-def check_membership(node: str, rows: Iterable[Json], remedies: Remedies) -> Iterator[Finding]:
+def check_membership(node: str, rows: Iterable[Json], remedies: Remedies) -> Iterator[DoctorFinding]:
     """Checks that this machine's agent holds a lease. `rows` come from /v1/agent/members."""
     member = next((row for row in rows if row["Name"] == node), {})
     status = member.get("Status")
     if status == ALIVE:
-        yield Finding("ok", f"{node} is a member of the cluster, and its agent is alive")
+        yield DoctorFinding("ok", f"{node} is a member of the cluster, and its agent is alive")
     elif status is None:
         text = f"{node} has not joined, so servers do not know whether it is alive"
         yield note(text, *(remedies.join_agent(node) if remedies.server else ()))
@@ -70,7 +70,7 @@ def check_lost_nodes(
     members: Sequence[Json],
     remedies: Remedies,
     proxies: Iterable[ProxyStatus] = (),
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     """Reports nodes that lost contact with the leader. `checks` are the critical checks."""
     heard = {_node_of(proxy) for proxy in proxies if proxy["State"] not in ("absent", "stale")}
     nodes = [check["Node"] for check in checks if check["CheckID"] == AGENT_CHECK]
@@ -114,10 +114,10 @@ def check_lost_nodes(
 
 def check_health(
     checks: Sequence[HealthCheck], explained: Collection[str], remedies: Remedies
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     """Reports failing health checks that no earlier finding explains. `checks` are the critical ones."""
     if not checks:
-        yield Finding("ok", "no check of a node or service is critical")
+        yield DoctorFinding("ok", "no check of a node or service is critical")
     own = _without_mirrors(checks)
     left = (
         check
@@ -145,7 +145,7 @@ def _is_proxy_explained(row: ProxyStatus, explained: Collection[str]) -> bool:
     return _is_explained(_node_of(row), (row["Service"], row["Instance"].split("/", 2)[2]), explained)
 
 
-def _critical_check_finding(check: HealthCheck, remedies: Remedies) -> Finding:
+def _critical_check_finding(check: HealthCheck, remedies: Remedies) -> DoctorFinding:
     node = check["Node"]
     instance = check["ServiceID"]
     name = f"{instance} on {node}" if instance else node
@@ -162,7 +162,9 @@ def _critical_check_finding(check: HealthCheck, remedies: Remedies) -> Finding:
     return problem(f"{line}; start or fix the application", step)
 
 
-def check_proxies(response: Proxies, explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+def check_proxies(
+    response: Proxies, explained: Collection[str], remedies: Remedies
+) -> Iterator[DoctorFinding]:
     """Reports proxies that lack or refuse their configuration, according to /v1/mesh/proxies."""
     rows = response["Proxies"]
     wrong = [row for row in rows if row["State"] not in ("synced", "waiting")]
@@ -175,7 +177,7 @@ def check_proxies(response: Proxies, explained: Collection[str], remedies: Remed
     elif response["Silent"]:
         pass  # the list lacks the sidecars of that server, and all that are absent
     elif rows:
-        yield Finding("ok", f"sidecars are connected to the registry ({len(rows)})")
+        yield DoctorFinding("ok", f"sidecars are connected to the registry ({len(rows)})")
     else:
         yield note("there are no sidecars; weft enable and weft run start one for a service")
     for name in response["Silent"]:
@@ -186,7 +188,7 @@ def _node_of(row: ProxyStatus) -> str:
     return row["Instance"].split("/")[1]
 
 
-def _proxy_finding(row: ProxyStatus, remedies: Remedies) -> Finding:
+def _proxy_finding(row: ProxyStatus, remedies: Remedies) -> DoctorFinding:
     node = _node_of(row)
     service = row["Service"]
     if row["State"] == "refused" and is_too_old(row["Version"]):
@@ -223,7 +225,7 @@ def _proxy_finding(row: ProxyStatus, remedies: Remedies) -> Finding:
 
 def check_loopback_sidecars(
     services: Iterable[Service], own: str, addresses: Iterable[str]
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     """Checks that other machines can reach the local sidecars. `services` come from /v1/agent/services.
     `own` is this node's address, and `addresses` are those of all nodes.
     """
@@ -240,12 +242,12 @@ def check_loopback_sidecars(
             "machine's address, or give it to the agent with --advertise"
         )
     elif sidecars:
-        yield Finding("ok", "sidecars of this machine listen where others reach them")
+        yield DoctorFinding("ok", "sidecars of this machine listen where others reach them")
 
 
 def check_refused_registrations(
     node: str, unknown: Sequence[Service], remedies: Remedies
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     """Reports the instances that this machine's agent has, and the catalog lacks."""
     sidecars = {row["ID"] + SIDECAR for row in unknown}
     for row in unknown:
@@ -258,7 +260,7 @@ def check_refused_registrations(
             )
 
 
-def check_unreachable(rows: Iterable[Unreachable], explained: Collection[str]) -> Iterator[Finding]:
+def check_unreachable(rows: Iterable[Unreachable], explained: Collection[str]) -> Iterator[DoctorFinding]:
     """Reports instances that callers cannot connect to. `rows` are `Unreachable` of /v1/mesh/graph."""
     for row in rows:
         if row["Node"] not in explained:
@@ -282,10 +284,10 @@ def troubled_services(
 
 def check_unserved(
     rows: Sequence[Unserved], troubled: Collection[str], remedies: Remedies
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     """Reports services whose calls fail for lack of an instance. `rows` are `Unserved` of /v1/mesh/graph."""
     if not rows:
-        yield Finding("ok", "no recent call has failed at a service that lacks a usable instance")
+        yield DoctorFinding("ok", "no recent call has failed at a service that lacks a usable instance")
     for row in rows:
         if (name := row["Destination"]) not in troubled:
             yield problem(
@@ -297,7 +299,7 @@ def check_unserved(
 
 def check_ca_root(
     roots: Iterable[Root], state: Mapping[str, str], now: datetime, remedies: Remedies
-) -> Finding:
+) -> DoctorFinding:
     """Checks the expiry of the CA's root, or of its external chain. `roots` come from /v1/connect/ca/roots.
     `state` comes from /v1/connect/ca/configuration, and is empty if the token may not read it."""
     active = next((row for row in roots if row["Active"]), None)
@@ -316,33 +318,39 @@ def check_ca_root(
     begins, ends = map(datetime.fromisoformat, (active["NotBefore"], active["NotAfter"]))
     expiry = f"the CA's root is valid until {active['NotAfter']}"
     if ends - now > min(ROOT_LEFT, (ends - begins) / 10):
-        return Finding("ok", expiry)
+        return DoctorFinding("ok", expiry)
     return problem(f"{expiry}, and should have been replaced by now", remedies.run_as_operator("ca rotate"))
 
 
-def _check_external_chain(ends: str, state: Mapping[str, str], now: datetime, remedies: Remedies) -> Finding:
+def _check_external_chain(
+    ends: str, state: Mapping[str, str], now: datetime, remedies: Remedies
+) -> DoctorFinding:
     text = f"the CA's external chain is valid until {ends}"
     if datetime.fromisoformat(ends) - now > CHAIN_LEFT:
-        return Finding("ok", text)
+        return DoctorFinding("ok", text)
     if fallback := state.get("SelfSignedFallbackAt"):
         text += f", and a self-signed root replaces it at {fallback}"
     return problem(f"{text}; {RENEW_CHAIN}", remedies.run_as_operator("ca csr"))
 
 
-def check_server_certificate(ends: datetime, now: datetime, name: str, host: str, datacenter: str) -> Finding:
+def check_server_certificate(
+    ends: datetime, now: datetime, name: str, host: str, datacenter: str
+) -> DoctorFinding:
     """Returns a problem if a server's certificate expires within 14 days, and otherwise an "ok" finding.
 
     Automatic renewal comes much earlier.
     """
     text = f"the certificate of the server {name} is valid until {rfc3339(ends)}"
     if ends - now > SERVER_LEFT:
-        return Finding("ok", text)
+        return DoctorFinding("ok", text)
     flags = f"--node {quote(name)} --address {quote(host)} --datacenter {quote(datacenter)}"
     step = Step("the machine that has weft-server-ca-key.pem", f"weft tls cert create {flags}")
     return problem(f"{text}; create a new one, and replace the server's two files with it", step)
 
 
-def check_backup(last: LastBackup, now: datetime, remedies: Remedies, secrets_index: int = 0) -> Finding:
+def check_backup(
+    last: LastBackup, now: datetime, remedies: Remedies, secrets_index: int = 0
+) -> DoctorFinding:
     """Checks that the last backup is recent and holds the current secrets. `last` comes from
     /v1/operator/backup. `secrets_index` is the Raft index of the secrets' last change."""
     step = remedies.run_as_operator(f"backup {BACKUPS} --keys-file {BACKUP_KEYS}")
@@ -351,21 +359,21 @@ def check_backup(last: LastBackup, now: datetime, remedies: Remedies, secrets_in
     age = now - datetime.fromisoformat(last["Time"])
     if age.total_seconds() < -CLOCK_SKEW_S:
         text = "the age of the last backup is unknown, because its timestamp is in the future"
-        return Finding("note", text, (step,), is_unchecked=True)
+        return DoctorFinding("note", text, (step,), is_unchecked=True)
     text = f"the last good backup is {format_span(max(age.total_seconds(), 0))} old"
     if age > BACKUP_AGE:
         return problem(text, step)
     if last["Index"] < secrets_index:
         return note(f"{text}, and the cluster's secrets have changed since", step)
-    return Finding("ok", text)
+    return DoctorFinding("ok", text)
 
 
-def check_audit_mode(defaults: Iterable[Json]) -> Iterator[Finding]:
+def check_audit_mode(defaults: Iterable[Json]) -> Iterator[DoctorFinding]:
     if text := describe_audit_mode(defaults):
         yield note(text)
 
 
-def check_unread_ports(rows: Iterable[ProxyStatus]) -> Iterator[Finding]:
+def check_unread_ports(rows: Iterable[ProxyStatus]) -> Iterator[DoctorFinding]:
     """Yields a note on ports that get unparsed TCP streams, where x-forwarded-client-cert can be forged.
 
     `rows` are the `Proxies` of /v1/mesh/proxies. It is only a note, as only an HTTP server reads headers.
@@ -378,7 +386,7 @@ def check_unread_ports(rows: Iterable[ProxyStatus]) -> Iterator[Finding]:
         )
 
 
-def check_exposed(checks: Iterable[HealthCheck], *, is_dev: bool = False) -> Iterator[Finding]:
+def check_exposed(checks: Iterable[HealthCheck], *, is_dev: bool = False) -> Iterator[DoctorFinding]:
     """Reports each application that listens beyond loopback, where callers can bypass its sidecar."""
     for check in checks:
         code, facts = code_of_check(check)
@@ -386,12 +394,12 @@ def check_exposed(checks: Iterable[HealthCheck], *, is_dev: bool = False) -> Ite
             yield exposure_finding(check["ServiceID"], check["Node"], facts["addresses"], is_dev=is_dev)
 
 
-def exposure_finding(instance_id: str, node: str, addresses: Sequence[str], *, is_dev: bool) -> Finding:
+def exposure_finding(instance_id: str, node: str, addresses: Sequence[str], *, is_dev: bool) -> DoctorFinding:
     text = f"{instance_id} on {node} {exposure.describe(addresses)}"
     return note(text) if is_dev else problem(text)
 
 
-def check_ignored_settings(rows: Iterable[IgnoredSetting]) -> Iterator[Finding]:
+def check_ignored_settings(rows: Iterable[IgnoredSetting]) -> Iterator[DoctorFinding]:
     """Yields a note for each config entry setting that has no effect. `rows` come from /v1/mesh/ignored."""
     return (note(f"{row['Kind']}/{row['Name']}: {row['Text']}") for row in rows)
 
@@ -402,7 +410,7 @@ def check_allowed_callers(
     defaults: Iterable[Json] = (),
     *,
     default_allow: bool,
-) -> Finding:
+) -> DoctorFinding:
     """Reports services that have no allowed caller. `defaults` are the default-intention entries."""
     is_open = {entry["Name"]: entry["Action"] != "deny" for entry in defaults}
     by_destination: dict[str, dict[str, bool]] = {}
@@ -416,7 +424,7 @@ def check_allowed_callers(
         if not _has_allowed_caller(by_destination.get(name, {}), of_all, is_open.get(name, default_allow))
     ]
     if not names:
-        return Finding("ok", "each service has at least one allowed caller")
+        return DoctorFinding("ok", "each service has at least one allowed caller")
     return note(
         f"nobody may call {format_names(names)}; add an intention unless the service is only a client"
     )

@@ -15,7 +15,7 @@ from weft.protocol.lineage import Lineage
 from weft_cli.client.wording import format_names
 from weft_cli.units.server_paths import DATA_DIR
 
-from .finding import Finding, Step, note, problem
+from .finding import DoctorFinding, Step, note, problem
 from .remedies import SERVER, Remedies, fix_clock, list_largest_files, run_doctor_on
 
 # As in the alert WeftServerOverloaded.
@@ -130,12 +130,12 @@ def split_by_cluster(servers: Sequence[Server]) -> tuple[list[Server], list[Serv
     return ours, [server for server in answering if server not in ours]
 
 
-def check_clocks(here: str, servers: Sequence[Server]) -> Iterator[Finding]:
+def check_clocks(here: str, servers: Sequence[Server]) -> Iterator[DoctorFinding]:
     """Reports clock skew among this machine and the servers. The majority's time counts as correct."""
     ahead = {here: 0} | {server.name: server.ahead_s for server in servers if not server.is_here}
     spread = max(ahead.values()) - min(ahead.values())
     if spread <= NOTED_SKEW_S:
-        yield Finding("ok", "the clocks of this machine and of the servers agree")
+        yield DoctorFinding("ok", "the clocks of this machine and of the servers agree")
         return
     tolerated = f"certificates tolerate {CLOCK_SKEW_S} s"
     level = "problem" if spread > CLOCK_SKEW_S else "note"
@@ -146,7 +146,9 @@ def check_clocks(here: str, servers: Sequence[Server]) -> Iterator[Finding]:
     right = max(groups, key=len)
     if 2 * len(right) <= len(ahead):
         text = f"the clocks of {format_names(list(ahead))} differ by {format_span(spread)}, and {tolerated}"
-        yield Finding(level, text, tuple(map(fix_clock, ahead)), tuple(ahead) if level == "problem" else ())
+        yield DoctorFinding(
+            level, text, tuple(map(fix_clock, ahead)), tuple(ahead) if level == "problem" else ()
+        )
         return
     agreeing = format_names([name for name, seconds in ahead.items() if seconds in right])
     for name, seconds in ahead.items():
@@ -167,7 +169,7 @@ def format_span(seconds: float) -> str:
     return f"{round(abs(seconds) / size)} {unit}"
 
 
-def check_log_time(ours: Sequence[Server], now: datetime, remedies: Remedies) -> Iterator[Finding]:
+def check_log_time(ours: Sequence[Server], now: datetime, remedies: Remedies) -> Iterator[DoctorFinding]:
     """Checks that the Raft log's latest timestamp is not in the future. Assumes that the clocks agree. An old
     timestamp is fine, because the cluster may be idle."""
     times = [
@@ -178,7 +180,7 @@ def check_log_time(ours: Sequence[Server], now: datetime, remedies: Remedies) ->
     if not times:
         return
     if (ahead := min(times) - now) <= timedelta(seconds=2 * CLOCK_SKEW_S):
-        yield Finding("ok", "the log's time is not ahead of the clocks")
+        yield DoctorFinding("ok", "the log's time is not ahead of the clocks")
         return
     span = format_span(ahead.total_seconds())
     yield problem(
@@ -188,7 +190,7 @@ def check_log_time(ours: Sequence[Server], now: datetime, remedies: Remedies) ->
     )
 
 
-def check_disk(machine: str, path: str, space: Space) -> Finding:
+def check_disk(machine: str, path: str, space: Space) -> DoctorFinding:
     where = f"{space.free // MIB} MiB free for {path}"
     remedy = list_largest_files(machine, path)
     advice = "enlarge it, or move files away that are not Weft's"
@@ -196,16 +198,16 @@ def check_disk(machine: str, path: str, space: Space) -> Finding:
         return problem(f"the disk of {machine} is full, with {where}; {advice}", remedy, explains=[machine])
     if space.free < min(LOW_BYTES, space.total * LOW_SHARE):
         return note(f"the disk of {machine} has only {where}; {advice}", remedy)
-    return Finding("ok", f"{machine} has {where}", explains=(machine,))
+    return DoctorFinding("ok", f"{machine} has {where}", explains=(machine,))
 
 
-def check_disks(servers: Sequence[Server]) -> Iterator[Finding]:
+def check_disks(servers: Sequence[Server]) -> Iterator[DoctorFinding]:
     for server in servers:
         if usage := server.condition.get("Disk"):
             yield check_disk(server.name, usage["Path"], Space(usage["Free"], usage["Total"]))
 
 
-def check_load(name: str, condition: Condition) -> Iterator[Finding]:
+def check_load(name: str, condition: Condition) -> Iterator[DoctorFinding]:
     """Yields a finding on a server's load: its number of proxies, push delay and event loop lag.
 
     A server at its limit of proxies is a problem. A delay is only a note, because it passes by itself after a
@@ -221,12 +223,14 @@ def check_load(name: str, condition: Condition) -> Iterator[Finding]:
         yield problem(f"{text}, and refuses more; add servers, or raise --max-proxies")
     elif pushes_s > CONVERGENCE_S or lag_s > LOOP_LAG_S:
         text = f"{text}, and is overloaded: {delays}; if that lasts, add servers or CPU"
-        yield Finding("note", text, explains=(name,))
+        yield DoctorFinding("note", text, explains=(name,))
     else:
-        yield Finding("ok", f"{text}; {delays}", explains=(name,))
+        yield DoctorFinding("ok", f"{text}; {delays}", explains=(name,))
 
 
-def check_branches(servers: Sequence[Server], trust_domain: str, remedies: Remedies) -> Iterator[Finding]:
+def check_branches(
+    servers: Sequence[Server], trust_domain: str, remedies: Remedies
+) -> Iterator[DoctorFinding]:
     """Reports a split brain: servers from before a restore or recovery run beside the restored cluster.
 
     The advice is the same whichever side doctor queries.
@@ -253,9 +257,9 @@ def check_branches(servers: Sequence[Server], trust_domain: str, remedies: Remed
 
 def check_split_cluster(
     ours: Sequence[Server], others: Sequence[Server], remedies: Remedies
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     if len(ours) > 1 and not others:
-        yield Finding(
+        yield DoctorFinding(
             "ok", f"{format_names([server.name for server in ours])} belong to cluster {ours[0].cluster}"
         )
     for other in others:
@@ -282,7 +286,7 @@ def check_split_cluster(
             yield problem(f"{text}; stop it until the others have a leader", *steps, explains=[other.name])
 
 
-def check_management_tokens(ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
+def check_management_tokens(ours: Sequence[Server], remedies: Remedies) -> Iterator[DoctorFinding]:
     """Finds servers that missed a manual token rotation. The newest token counts as correct."""
     indexed = [(index, server) for server in ours if (index := server.condition.get("ManagementTokenIndex"))]
     last, newest = max(indexed, key=lambda pair: pair[0], default=(0, None))
@@ -297,7 +301,7 @@ def check_management_tokens(ours: Sequence[Server], remedies: Remedies) -> Itera
 
 def check_missing_servers(
     servers: Sequence[Server], ours: Sequence[Server], remedies: Remedies, too_old: Container[str] = ()
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     """`too_old` has the hosts of the servers that the others refuse. `check_lost_nodes` reports those."""
     voters = {host_of(voter) for member in ours if member.leader for voter in member.voters}
     away = [server for server in servers if server.reach is not Reachability.ANSWERS]
@@ -307,7 +311,7 @@ def check_missing_servers(
     for server in away:
         if server.is_alive:
             text = f"{remedies.here} cannot reach {server.name} ({server.address}), but the leader can"
-            yield Finding("note", text, explains=(server.name,))
+            yield DoctorFinding("note", text, explains=(server.name,))
         elif server.host not in voters:
             continue  # a former server, whose address is still in a file
         elif server.reach is Reachability.REFUSES:
@@ -337,7 +341,7 @@ def check_missing_servers(
             yield problem(text, step, explains=[server.name])
 
 
-def check_unreported(ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
+def check_unreported(ours: Sequence[Server], remedies: Remedies) -> Iterator[DoctorFinding]:
     """Reports the servers for which doctor's status queries, such as /v1/agent/condition, failed.
 
     Call it only while the cluster has a leader, because without one no server may check a token.
@@ -353,7 +357,7 @@ def check_unreported(ours: Sequence[Server], remedies: Remedies) -> Iterator[Fin
 
 def _diagnose_no_leader(
     away: Sequence[Server], ours: Sequence[Server], remedies: Remedies
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     voters = {host_of(voter) for member in ours for voter in member.voters}
     voter_count = len({voter for member in ours for voter in member.voters})  # several may share a host
     away = [server for server in away if not voters or server.host in voters]
@@ -399,7 +403,7 @@ def _diagnose_no_leader(
         yield problem(text, *steps or [remedies.show_log(ours[0].name, is_server=True)])
 
 
-def _recovery_advice(lost: str, ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
+def _recovery_advice(lost: str, ours: Sequence[Server], remedies: Remedies) -> Iterator[DoctorFinding]:
     warning = f"only if the disks of {lost} are gone for good, and at the cost of writes that only they had"
     if not all(server.condition for server in ours) and (len(ours) > 1 or not remedies.has_units):
         yield note(f"{warning}: recover from the longest log, which doctor finds if it has a token")

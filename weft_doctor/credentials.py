@@ -7,11 +7,11 @@ from weft.answers.acl import HeldToken, Holdings
 from weft.protocol.server_tokens import MADE_BY_SHARE_DIR
 from weft_cli.client.wording import format_names
 
-from .finding import SHOWN_MAX, Finding, note, problem
+from .finding import SHOWN_MAX, DoctorFinding, note, problem
 from .remedies import Remedies, run_doctor_on
 
 
-def services_token_finding(accessor: str, held: Iterable[HeldToken], remedies: Remedies) -> Finding:
+def services_token_finding(accessor: str, held: Iterable[HeldToken], remedies: Remedies) -> DoctorFinding:
     """`held` is what the token has obtained."""
     text = f"the token {accessor} (services.token) lets each machine that has it act as any service"
     keys = (key for row in held for key in (*row["Credentials"], *row.get("Adopted", ())))
@@ -25,7 +25,7 @@ def services_token_finding(accessor: str, held: Iterable[HeldToken], remedies: R
     )
 
 
-def check_orphans(holdings: Holdings, remedies: Remedies) -> Iterator[Finding]:
+def check_orphans(holdings: Holdings, remedies: Remedies) -> Iterator[DoctorFinding]:
     """Yields a note for each token in `holdings`, naming its credentials and sessions that still work.
 
     `holdings` lists tokens that a peer has shared and that are no longer valid. The findings are only notes,

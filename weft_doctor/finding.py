@@ -25,7 +25,7 @@ class Step(NamedTuple):
         return f"on {self.machine}: {self.command}"
 
 
-class Finding(NamedTuple):
+class DoctorFinding(NamedTuple):
     """The result of one check. `level` is "ok", "note" or "problem".
     `explains` lists the finding's subjects, as "node" or "node/service". Doctor omits later findings about
     the same subjects, because they are consequences."""
@@ -37,38 +37,38 @@ class Finding(NamedTuple):
     is_unchecked: bool = False  # it says that evidence is missing, so even a note fails the command
 
 
-def problem(text: str, *remedy: Step, explains: Iterable[str] = ()) -> Finding:
-    return Finding("problem", text, remedy, tuple(explains))
+def problem(text: str, *remedy: Step, explains: Iterable[str] = ()) -> DoctorFinding:
+    return DoctorFinding("problem", text, remedy, tuple(explains))
 
 
-def note(text: str, *remedy: Step) -> Finding:
-    return Finding("note", text, remedy)
+def note(text: str, *remedy: Step) -> DoctorFinding:
+    return DoctorFinding("note", text, remedy)
 
 
-def unchecked(text: str, level: str = "note") -> Finding:
-    return Finding(level, text, is_unchecked=True)
+def unchecked(text: str, level: str = "note") -> DoctorFinding:
+    return DoctorFinding(level, text, is_unchecked=True)
 
 
-def is_consequence(finding: Finding, explained: Collection[str]) -> bool:
+def is_consequence(finding: DoctorFinding, explained: Collection[str]) -> bool:
     return bool(finding.explains) and all(
         subject in explained or subject.partition("/")[0] in explained for subject in finding.explains
     )
 
 
-def has_problem(findings: Iterable[Finding]) -> bool:
+def has_problem(findings: Iterable[DoctorFinding]) -> bool:
     return any(finding.level == "problem" for finding in findings)
 
 
-def require_complete(findings: Iterable[Finding]) -> None:
+def require_complete(findings: Iterable[DoctorFinding]) -> None:
     """Raises Incomplete if a finding says that evidence is missing."""
     if any(finding.is_unchecked for finding in findings):
         raise Incomplete("found no problem, but could not check everything; the notes say why")
 
 
-def limit_findings(findings: Iterable[Finding], rest: Step) -> Iterator[Finding]:
+def limit_findings(findings: Iterable[DoctorFinding], rest: Step) -> Iterator[DoctorFinding]:
     """Yields the first SHOWN_MAX findings, then a count of the others. The command `rest` shows all."""
     rows = iter(findings)
     yield from islice(rows, SHOWN_MAX)
     if more := [finding.level for finding in rows]:
         level = "problem" if "problem" in more else more[0]
-        yield Finding(level, f"and {len(more)} more", (rest,))
+        yield DoctorFinding(level, f"and {len(more)} more", (rest,))

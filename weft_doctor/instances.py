@@ -6,13 +6,13 @@ from weft_cli.client.wording import format_names
 from weft_instance.supervisor import core
 
 from .checks import exposure_finding
-from .finding import Finding, note, problem
+from .finding import DoctorFinding, note, problem
 from .local_proxies import LocalProxy
 from .remedies import Remedies, show_journal
 from .troubles import frozen_finding
 
 
-def check_frozen(node: str, proxies: Iterable[LocalProxy], remedies: Remedies) -> Iterator[Finding]:
+def check_frozen(node: str, proxies: Iterable[LocalProxy], remedies: Remedies) -> Iterator[DoctorFinding]:
     for proxy in proxies:
         unit = remedies.unit_of(proxy.service, proxy.id)
         subjects = _subjects(node, proxy)
@@ -23,7 +23,7 @@ def check_frozen(node: str, proxies: Iterable[LocalProxy], remedies: Remedies) -
 
 def check_statuses(
     node: str, proxies: Iterable[LocalProxy], explained: Collection[str], remedies: Remedies
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     """Yields a finding for each local instance from its supervisor's status, unless it is in `explained`.
 
     Call it only if ACLs or an outage hide these instances in the registry. Otherwise their health checks show
@@ -36,7 +36,7 @@ def check_statuses(
         unit = remedies.unit_of(proxy.service, proxy.id)
         steps = [show_journal(node, unit)] if unit else []
         if proxy.status.state == core.IN_SERVICE:
-            yield Finding("ok", text)
+            yield DoctorFinding("ok", text)
         elif proxy.status.state == core.OUT_OF_SERVICE and not proxy.status.is_fault_of_mesh:
             yield problem(f"{text}; start or fix the application", *steps, explains=_subjects(node, proxy))
         elif proxy.status.state == core.CUT_OFF:
@@ -48,7 +48,9 @@ def check_statuses(
             yield problem(text, *steps, explains=_subjects(node, proxy))
 
 
-def check_exposed(node: str, proxies: Iterable[LocalProxy], *, is_dev: bool = False) -> Iterator[Finding]:
+def check_exposed(
+    node: str, proxies: Iterable[LocalProxy], *, is_dev: bool = False
+) -> Iterator[DoctorFinding]:
     """Reports each local application that listens beyond loopback, bypassing its sidecar.
 
     Like `check_statuses`, call it only if ACLs or an outage hide these instances in the registry.
@@ -60,7 +62,7 @@ def check_exposed(node: str, proxies: Iterable[LocalProxy], *, is_dev: bool = Fa
 
 def check_failing_calls(
     proxies: Iterable[LocalProxy], explained: Collection[str], remedies: Remedies
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     """Reports the upstream services whose calls from local proxies fail for lack of a usable instance.
 
     Each proxy's `unserved` must hold only recent failures: see `with_recent_failures`.

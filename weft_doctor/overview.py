@@ -10,7 +10,7 @@ from weft.kernel.errors import Unavailable
 from weft_cli.views.progress import working
 
 from .checks import ALIVE
-from .finding import Finding, problem, unchecked
+from .finding import DoctorFinding, problem, unchecked
 from .queries import QueryClient
 from .remedies import run_doctor_on
 
@@ -41,7 +41,7 @@ class Overview:
     leader: str | None = None  # its address
     failure_tolerance: int | None = None
     servers: tuple[ServerRow, ...] = ()
-    findings: tuple[Finding, ...] = ()  # unhealthy servers, and what could not be read
+    findings: tuple[DoctorFinding, ...] = ()  # unhealthy servers, and what could not be read
 
 
 @working("Asking the servers")
@@ -104,7 +104,7 @@ def _with_autopilot_state(overview: Overview, state: AutopilotState) -> Overview
     return replace(overview, engine="raft", failure_tolerance=tolerance, servers=servers, findings=findings)
 
 
-def _unhealthy_finding(row: ServerState) -> Finding:
+def _unhealthy_finding(row: ServerState) -> DoctorFinding:
     name = row["Name"]
     text = (
         f"the server {name} is unhealthy: it is silent, lags or has a bad disk; "

@@ -15,7 +15,7 @@ from weft.kernel.outgoing.connecting import connect
 from weft.protocol.peers import qualified
 from weft_cli.client.wording import format_names
 
-from .finding import Finding, limit_findings, note, problem
+from .finding import DoctorFinding, limit_findings, note, problem
 from .remedies import Remedies, run_doctor_on
 
 PROBE_S = 3.0
@@ -31,18 +31,18 @@ _ALERTS = {
 }
 
 
-def check_peering(row: Peering, remedies: Remedies) -> Iterator[Finding]:
+def check_peering(row: Peering, remedies: Remedies) -> Iterator[DoctorFinding]:
     name = row["Name"]
     state = row["State"]
     link = row["Link"]
     status = remedies.run_weft(f"peering status {quote(name)}")
     if state == "ACTIVE":
-        yield Finding("ok", f"the peering with {name} is active")
+        yield DoctorFinding("ok", f"the peering with {name} is active")
     else:
         level = "note" if state in ("PENDING", "ESTABLISHING") else "problem"
         why = _REMEDIES.get(state) or link["LastError"] or "its stream is down"
         step = remedies.run_as_operator(f"peering invite {quote(name)}") if state == "TERMINATED" else status
-        yield Finding(level, f"the peering with {name} is {state.lower()}: {why}", (step,))
+        yield DoctorFinding(level, f"the peering with {name} is {state.lower()}: {why}", (step,))
     if closed := link["ExportedNotAllowed"]:
         text = f"{name} sees {format_names(closed)}, but no intention lets one of its services call"
         yield note(f"{text}; name the caller as a source with @{name}")
@@ -51,21 +51,21 @@ def check_peering(row: Peering, remedies: Remedies) -> Iterator[Finding]:
     if shared := link.get("SharedRoles"):
         listing = remedies.run_as_operator("acl peer list")
         yield from (
-            Finding("problem", f"roles shared with {name}: {reason}", (listing,))
+            DoctorFinding("problem", f"roles shared with {name}: {reason}", (listing,))
             for reason in shared["Problems"]
         )
         if shared["Imported"] and not shared["Problems"]:
             lag_s = link["AgeSeconds"] or 0
-            yield Finding("ok", f"tokens from {name} work here, with a lag of {lag_s:.1f} s")
+            yield DoctorFinding("ok", f"tokens from {name} work here, with a lag of {lag_s:.1f} s")
     faults = link.get("Faults", ())
     warnings = (
-        Finding("problem" if warning in faults else "note", f"peering with {name}: {warning}")
+        DoctorFinding("problem" if warning in faults else "note", f"peering with {name}: {warning}")
         for warning in link["Warnings"]
     )
     yield from limit_findings(warnings, status)
 
 
-def check_peer_reachability(views: list[ProxyConfiguration]) -> Iterator[Finding]:
+def check_peer_reachability(views: list[ProxyConfiguration]) -> Iterator[DoctorFinding]:
     """Yields findings on whether the local sidecars can reach their upstreams in peered clusters.
 
     It tries a TLS handshake with each mesh gateway on the path, or else with one healthy instance. `views`
@@ -78,7 +78,7 @@ def check_peer_reachability(views: list[ProxyConfiguration]) -> Iterator[Finding
         for row in {(row["Target"], row["Mode"]): row for row in rows}.values():
             target = qualified(row["Service"], row["Peer"])
             if row["Trouble"]:
-                yield Finding("problem", f"{view['Service']} cannot call {target}: {row['Trouble']}")
+                yield DoctorFinding("problem", f"{view['Service']} cannot call {target}: {row['Trouble']}")
             elif endpoints := _endpoints_of(view, row["Target"]):
                 well = next(
                     (endpoint for group in endpoints for endpoint in group if endpoint.get("healthy")), None
@@ -93,7 +93,7 @@ def check_peer_reachability(views: list[ProxyConfiguration]) -> Iterator[Finding
     with ThreadPoolExecutor(PROBES_MAX) as pool:
         yield from pool.map(_probe, list(probes)[:PROBES_MAX], probes.values())
     if len(probes) > PROBES_MAX:
-        yield Finding("note", f"{len(probes) - PROBES_MAX} more paths to peers were not tried")
+        yield DoctorFinding("note", f"{len(probes) - PROBES_MAX} more paths to peers were not tried")
 
 
 def _endpoints_of(view: ProxyConfiguration, target: str) -> list[list[Json]]:
@@ -104,13 +104,13 @@ def _endpoints_of(view: ProxyConfiguration, target: str) -> list[list[Json]]:
     ]
 
 
-def _probe(hop: tuple[str, str, int], path: tuple[str, str]) -> Finding:
+def _probe(hop: tuple[str, str, int], path: tuple[str, str]) -> DoctorFinding:
     (target, host, port) = hop
     (how, sni) = path
     if why := handshake_failure(host, port, sni):
         address = join_host_port(host, port)
         return problem(f"{target} does not answer {how} {address}: {why}", run_doctor_on(host))
-    return Finding("ok", f"{target} answers {how} {join_host_port(host, port)}")
+    return DoctorFinding("ok", f"{target} answers {how} {join_host_port(host, port)}")
 
 
 def handshake_failure(host: str, port: int, sni: str) -> str:

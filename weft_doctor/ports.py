@@ -12,10 +12,10 @@ from weft_cli.units.state import state_of
 from weft_instance.ports import holder
 from weft_instance.ports.firewall import CLOSED_PREFIX, refused_packets
 
-from .finding import Finding, Step, note, problem
+from .finding import DoctorFinding, Step, note, problem
 
 
-def check_ports(here: str) -> Iterator[Finding]:
+def check_ports(here: str) -> Iterator[DoctorFinding]:
     with suppress(EnvironmentProblem):  # only root may read the rules, and some of the files
         yield from _check_refused()
     with suppress(EnvironmentProblem):
@@ -27,7 +27,7 @@ def check_ports(here: str) -> Iterator[Finding]:
         )
 
 
-def _check_refused() -> Iterator[Finding]:
+def _check_refused() -> Iterator[DoctorFinding]:
     for (name, port), packets in sorted(refused_packets().items()):
         if not packets:
             continue
@@ -41,7 +41,7 @@ def _check_refused() -> Iterator[Finding]:
         yield note(text)
 
 
-def _check_left_open(here: str) -> Iterator[Finding]:
+def _check_left_open(here: str) -> Iterator[DoctorFinding]:
     """An open port is a problem already, by its instance's check. This adds the command that closes it."""
     for record in records.enabled():
         private = ports.private(record.key)

@@ -21,7 +21,7 @@ from weft_cli.client.wording import format_names
 
 from . import calls, certificates, credentials, dead_ends, peers, troubles
 from . import checks as mesh
-from .finding import Finding, is_consequence, limit_findings, note, unchecked
+from .finding import DoctorFinding, is_consequence, limit_findings, note, unchecked
 from .remedies import Remedies
 
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ class QueryClient:
         self.failed.append(f"{about}: {refusal.text}")
         self.has_server_error |= _is_server_error(refusal)
 
-    def if_whole(self, findings: Iterable[Finding]) -> Iterator[Finding]:
+    def if_whole(self, findings: Iterable[DoctorFinding]) -> Iterator[DoctorFinding]:
         """Returns the findings, without the "ok" ones if ACLs may have hidden rows that show a problem."""
         return (finding for finding in findings if finding.level != "ok" or not self.acl_filter_hint)
 
@@ -103,7 +103,7 @@ def run_mesh_checks(
     explained: Collection[str],
     remedies: Remedies,
     reports: Sequence[troubles.Report],
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     """Runs the mesh checks against a registry that has a leader. `explained` holds the nodes and services
     with a known problem. The caller adds to it while iterating."""
     response: Roots | None = client.get("/v1/connect/ca/roots", "the CA")
@@ -160,7 +160,7 @@ def run_mesh_checks(
         )
 
 
-def _check_services_tokens(api: ApiClient, remedies: Remedies) -> Iterator[Finding]:
+def _check_services_tokens(api: ApiClient, remedies: Remedies) -> Iterator[DoctorFinding]:
     for accessor in fetch_services_tokens(api):
         held = fetch_holdings(api, Holder(accessor, None, None))["Tokens"]
         yield credentials.services_token_finding(accessor, held, remedies)
@@ -198,7 +198,7 @@ def _check_services(
     remedies: Remedies,
     reports: Sequence[troubles.Report],
     unrouted: set[str],
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     proxies = _await_proxies(client)
     checks: list[HealthCheck] | None = client.get("/v1/health/state/critical", "checks")
     rows = proxies["Proxies"] if proxies else []
@@ -258,7 +258,9 @@ def _check_services(
         yield mesh.check_allowed_callers(services, intentions, defaults, default_allow=check["Allowed"])
 
 
-def _check_peers(client: QueryClient, services: dict[str, Service], remedies: Remedies) -> Iterator[Finding]:
+def _check_peers(
+    client: QueryClient, services: dict[str, Service], remedies: Remedies
+) -> Iterator[DoctorFinding]:
     rows = client.get("/v1/peerings", "peerings") or []
     for row in rows:
         yield from peers.check_peering(row, remedies)
@@ -283,7 +285,7 @@ def _check_peers(client: QueryClient, services: dict[str, Service], remedies: Re
 
 def report_skipped_checks(
     api: ApiClient, client: QueryClient, *, has_problem: bool, has_local_evidence: bool
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     """Yields findings on the checks that could not run, because a query failed or ACLs hid its result.
 
     They count as problems only if doctor would otherwise pass despite a server error.
@@ -300,4 +302,4 @@ def report_skipped_checks(
     elif client.acl_filter_hint:
         yield unchecked(client.acl_filter_hint)
     elif not client.failed:
-        yield Finding("ok", "ACLs hid nothing from these checks")
+        yield DoctorFinding("ok", "ACLs hid nothing from these checks")

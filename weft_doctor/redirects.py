@@ -11,7 +11,7 @@ from weft_cli.units.redirects import RedirectState, name_problems, redirect_stat
 from weft_instance.redirect import machine
 from weft_instance.redirect.nft import LoadedRules
 
-from .finding import Finding, Step, problem, unchecked
+from .finding import DoctorFinding, Step, problem, unchecked
 
 NETFILTER = Path("/proc/sys/net/netfilter")
 CONNTRACK_FULL = 0.8  # report a problem above this share of the conntrack table; a full one drops connections
@@ -30,7 +30,7 @@ _PROBLEMS = {
 }
 
 
-def check_redirects(here: str) -> Iterator[Finding]:
+def check_redirects(here: str) -> Iterator[DoctorFinding]:
     try:
         entries = list(redirect_states())
     except EnvironmentProblem as error:
@@ -52,18 +52,20 @@ def check_redirects(here: str) -> Iterator[Finding]:
         yield from _machine_problems(here, entries[0][0].service)
 
 
-def _check_active_redirect(rules: LoadedRules, here: str) -> Iterator[Finding]:
-    yield Finding("ok", f"connections of {rules.caught} go through the sidecar of {rules.service}")
+def _check_active_redirect(rules: LoadedRules, here: str) -> Iterator[DoctorFinding]:
+    yield DoctorFinding("ok", f"connections of {rules.caught} go through the sidecar of {rules.service}")
     # Without its earlier flags, a second `weft redirect names` would drop the aliases.
     remedy = "systemctl restart weft-agent" if redirects.NAMES_DROP_IN.exists() else "weft redirect names"
     yield from (problem(text, Step(here, remedy)) for text in name_problems(rules.service))
     for unit in redirects.units_to_restart(rules.service):
         yield problem(f"{unit} started before its redirect", Step(here, f"systemctl restart {quote(unit)}"))
     if rules.caught == f"uid {machine.listener_uid(rules.port)}":
-        yield Finding("note", f"the sidecar of {rules.service} is redirected too; give the app its own user")
+        yield DoctorFinding(
+            "note", f"the sidecar of {rules.service} is redirected too; give the app its own user"
+        )
 
 
-def _machine_problems(here: str, service: str) -> Iterator[Finding]:
+def _machine_problems(here: str, service: str) -> Iterator[DoctorFinding]:
     try:
         machine.check_range_unused()
     except EnvironmentProblem as error:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from weft.kernel.escape import printable
 from weft_cli.views.output import format_table
 
-from .finding import Finding
+from .finding import DoctorFinding
 from .overview import Overview, ServerRow
 
 COLUMNS = 80
@@ -113,7 +113,7 @@ def _describe_health(server: ServerRow) -> str:
     return "alive" if server.is_healthy is None else "unhealthy"
 
 
-def format_findings(findings: Sequence[Finding], lines_above: int) -> list[str]:
+def format_findings(findings: Sequence[DoctorFinding], lines_above: int) -> list[str]:
     """Returns the first finding, and as many of the others as fit below `lines_above` lines."""
     if not findings:
         return ["Nothing needs attention."]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from weft_cli.client.wording import format_names
 from weft_cli.units.server_paths import DATA_DIR
 
-from .finding import Finding, Step, note, problem
+from .finding import DoctorFinding, Step, note, problem
 from .remedies import Remedies, list_largest_files, run_doctor_on
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ def proxy_kind(proxy: LocalProxy) -> str:
     return "gateway" if proxy.status and proxy.status.is_gateway else "sidecar"
 
 
-def check_parts(reports: Sequence[Report]) -> Iterator[Finding]:
+def check_parts(reports: Sequence[Report]) -> Iterator[DoctorFinding]:
     """Yields one finding for each faulty part of a machine, such as its disk or its resolver.
 
     Reports of several processes are merged. Disks come first, because a log may be on them.
@@ -90,7 +90,7 @@ def _rank(fault: str) -> float:
     return _FAULTS.index(fault) if fault in _FAULTS else _FAULTS.index(SLOW) - 0.5
 
 
-def _part_finding(worst: Report, who: str, *, is_lagging: bool) -> Finding:
+def _part_finding(worst: Report, who: str, *, is_lagging: bool) -> DoctorFinding:
     """Returns the finding, with a remedy, for the worst fault of one part of a machine.
 
     `who` names the affected processes. Slowness alone is a note, because a busy machine has it now and then.
@@ -147,10 +147,10 @@ def _part_finding(worst: Report, who: str, *, is_lagging: bool) -> Finding:
     else:
         text = f"{who} on {node} reports that its {part} is {fault}{at}; a newer doctor may know more"
         step = run_doctor_on(node)
-    return Finding("note" if fault == SLOW else "problem", text, (step,), tuple(own))
+    return DoctorFinding("note" if fault == SLOW else "problem", text, (step,), tuple(own))
 
 
-def check_lag(reports: Iterable[Report], remedies: Remedies) -> Iterator[Finding]:
+def check_lag(reports: Iterable[Report], remedies: Remedies) -> Iterator[DoctorFinding]:
     """Reports the servers that lag behind the leader.
 
     Call it only while the cluster has a leader, because without one every server lags.
@@ -165,14 +165,14 @@ def check_lag(reports: Iterable[Report], remedies: Remedies) -> Iterator[Finding
         )
 
 
-def check_silent_proxies(reports: Iterable[Report]) -> Iterator[Finding]:
+def check_silent_proxies(reports: Iterable[Report]) -> Iterator[DoctorFinding]:
     for report in reports:
         if (report.part, report.fault) == (PROCESS, HUNG):
             text = f"{report.who} on {report.node} has stopped answering its server: it is frozen, or cut off"
             yield problem(text, run_doctor_on(report.node), explains=[f"{report.node}/{report.instance}"])
 
 
-def frozen_finding(who: str, node: str, pid: int, unit: str, explains: Iterable[str]) -> Finding:
+def frozen_finding(who: str, node: str, pid: int, unit: str, explains: Iterable[str]) -> DoctorFinding:
     """Returns the finding for a local process that holds its socket open, but answers nothing."""
     commands = [f"systemctl restart {quote(unit)}"] if unit else [f"kill -CONT {pid}"] if pid else []
     text = f"{who} on {node} is frozen: {f'process {pid}' if pid else 'it'} listens, but does not answer"

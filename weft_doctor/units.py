@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from weft.answers import Json
 from weft.kernel.codes import UNCODED, Code
 
-from .finding import Finding, Step, note, problem
+from .finding import DoctorFinding, Step, note, problem
 from .remedies import AGENT, SERVER, Remedies, fix_clock, show_journal
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ _SETTINGS = re.compile(r"/etc/weft/[\w./@-]+\.(toml|env|hcl|json)")
 _KEY = re.compile(r"[\w-]+")  # needs no quoting in a script of sed
 
 
-def check_stopped(machine: Machine, remedies: Remedies) -> Iterator[Finding]:
+def check_stopped(machine: Machine, remedies: Remedies) -> Iterator[DoctorFinding]:
     """Reports systemd units that were stopped by hand, which is always a root cause."""
     for name, unit in machine.units.items():
         if unit.active == "inactive" and not unit.has_failed and not name.startswith("weft-redirect@"):
@@ -31,14 +31,14 @@ def check_stopped(machine: Machine, remedies: Remedies) -> Iterator[Finding]:
             yield problem(f"{name} on {machine.name} is stopped", step, explains=[_subject(machine, name)])
 
 
-def check_disabled(machine: Machine, remedies: Remedies) -> Iterator[Finding]:
+def check_disabled(machine: Machine, remedies: Remedies) -> Iterator[DoctorFinding]:
     """Reports a server or agent unit that is set up but disabled. Call it only if no registry responds."""
     if machine.disabled:
         step = remedies.run_here(f"systemctl enable --now {machine.disabled}")
         yield problem(f"{machine.disabled} on {machine.name} is disabled", step, explains=[machine.name])
 
 
-def check_bind_address(machine: Machine, remedies: Remedies) -> Iterator[Finding]:
+def check_bind_address(machine: Machine, remedies: Remedies) -> Iterator[DoctorFinding]:
     if machine.moved_to:
         edit = f"""sed -i.bak 's/^bind *=.*/bind = "{machine.moved_to}"/' /etc/weft/server.toml"""
         yield problem(
@@ -50,19 +50,19 @@ def check_bind_address(machine: Machine, remedies: Remedies) -> Iterator[Finding
         )
 
 
-def check_failing(machine: Machine, names: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+def check_failing(machine: Machine, names: Collection[str], remedies: Remedies) -> Iterator[DoctorFinding]:
     for name, unit in machine.units.items():
         if name not in names:
             continue
         if unit.is_running:
-            yield Finding("ok", f"{name} runs", explains=(_subject(machine, name),))
+            yield DoctorFinding("ok", f"{name} runs", explains=(_subject(machine, name),))
         elif unit.is_crashing:
             text = f"{name} on {machine.name} fails: {unit.reason}"
             steps = _repair_steps(machine, name, unit, remedies)
             yield problem(text, *steps, explains=[_subject(machine, name)])
 
 
-def check_not_ready(machine: Machine, remedies: Remedies) -> Iterator[Finding]:
+def check_not_ready(machine: Machine, remedies: Remedies) -> Iterator[DoctorFinding]:
     """Reports units that have started but are not ready. Usually another fault is the cause."""
     for name, unit in machine.units.items():
         if unit.active == "activating" and not unit.is_crashing:
@@ -82,7 +82,9 @@ class TokenFault(Enum):
     MANAGEMENT = "is a management token"
 
 
-def token_finding(machine: Machine, name: str, path: str, fault: TokenFault, remedies: Remedies) -> Finding:
+def token_finding(
+    machine: Machine, name: str, path: str, fault: TokenFault, remedies: Remedies
+) -> DoctorFinding:
     text = f"the token of {name} on {machine.name} {fault.value} ({path})"
     if fault in (TokenFault.ENDED, TokenFault.UNLISTED):
         text += "; if it was revoked on purpose, disable the unit instead"
@@ -171,13 +173,15 @@ def _edit(path: str, remedies: Remedies) -> Step:
 
 def check_membership(
     row: Json, host_name: str, remedies: Remedies, *, has_address: bool
-) -> Iterator[Finding]:
+) -> Iterator[DoctorFinding]:
     """Checks that the local agent has joined the cluster. `row` is the response of /v1/agent/membership."""
     node = row["Node"]
     state = row["State"]
     if state == "joined":
         ends = row["CertificateEnds"]
-        yield Finding("ok", f"the agent of {node} is at {row['Address']}; certificate valid until {ends}")
+        yield DoctorFinding(
+            "ok", f"the agent of {node} is at {row['Address']}; certificate valid until {ends}"
+        )
         if not has_address:
             text = f"{node} lacks {row['Address']}, which its agent advertises; this is fine only behind NAT"
             edit = f"sed -i.bak '/^advertise *=/d' /etc/weft/agent.toml && systemctl restart {AGENT}"

@@ -23,7 +23,7 @@ from ..catalog.cross_table.entry_versions import encode_version
 from ..catalog.tables.losses import RECEIPTS, Loss, loss_to_pb
 from ..catalog.upgrade_gate import is_upgraded
 from ..changes.access.compare import access_changes
-from ..changes.access.finding import Finding, Level, States, format_findings, weakenings
+from ..changes.access.finding import AccessFinding, Level, States, format_findings, weakenings
 from ..discovery_chain.chain import EntryKey
 from ..effects.changed import has_changed_rows
 from ..effects.effect import Effect, changed_entries, find_effect
@@ -64,7 +64,7 @@ class Review:
         self.remains: list[str] = []
         self.has_changed = False
         self.is_accepted = False
-        self.compared: tuple[States, list[Finding]] | None = None
+        self.compared: tuple[States, list[AccessFinding]] | None = None
 
 
 def reviewed(route: Route) -> Route:
@@ -155,7 +155,7 @@ def _at_most(lines: list[str]) -> list[str]:
     return [*lines[:LINES_MAX], f"and {len(lines) - LINES_MAX:,} more"]
 
 
-def visible(call: Call, findings: Iterable[Finding]) -> list[Finding]:
+def visible(call: Call, findings: Iterable[AccessFinding]) -> list[AccessFinding]:
     """Of a hidden warning, it tells that there is one."""
     may = call.caller.may
     shown = []
@@ -167,14 +167,16 @@ def visible(call: Call, findings: Iterable[Finding]) -> list[Finding]:
         if may_read:
             shown.append(finding)
         elif finding.level is Level.WARNING or finding.lifts:
-            shown.append(Finding(Level.WARNING, "this also changes", "guards that the token may not read"))
+            shown.append(
+                AccessFinding(Level.WARNING, "this also changes", "guards that the token may not read")
+            )
     return shown
 
 
 # Config entries
 
 
-async def compare_entries(call: Call, states: States, keys: Collection[EntryKey]) -> list[Finding]:
+async def compare_entries(call: Call, states: States, keys: Collection[EntryKey]) -> list[AccessFinding]:
     """Returns `access_changes`, which it works out once for a request."""
     review = review_of(call)
     if review.compared is None or review.compared[0].after is not states.after:
@@ -211,7 +213,11 @@ async def note_repeat(call: Call, keys: Collection[EntryKey], source: str = "") 
 
 
 async def refuse_entries(
-    call: Call, states: States, keys: Collection[EntryKey], lifted: Sequence[Finding], other_way: str = ""
+    call: Call,
+    states: States,
+    keys: Collection[EntryKey],
+    lifted: Sequence[AccessFinding],
+    other_way: str = "",
 ) -> None:
     """Raises NotAccepted if the change lifts these restrictions, and the request lacks its id."""
     findings = format_findings(visible(call, lifted), *Level)

@@ -9,7 +9,7 @@ from typing import Annotated, ClassVar
 
 from weft.kernel.timestamps import rfc3339
 from weft.protocol.automatic_steps import STUCK, step_timeout_s
-from weft.protocol.findings import COUNT_MAX, Finding
+from weft.protocol.findings import COUNT_MAX, RolloutFinding
 
 from . import checks
 from .affects import NO_PROXY
@@ -74,7 +74,7 @@ class CanaryFinding:
     old_calls: int = integer("OldCalls", "All calls of the old version.", 0, COUNT_MAX)
 
     @classmethod
-    def of(cls, finding: Finding) -> CanaryFinding:
+    def of(cls, finding: RolloutFinding) -> CanaryFinding:
         """Forged reports can make a count negative or absurd, which must not keep the canary from ending."""
         names = "bad", "calls", "old_bad", "old_calls"
         counts = {name: max(0, min(getattr(finding, name), COUNT_MAX)) for name in names}
@@ -82,8 +82,8 @@ class CanaryFinding:
         return cls(kind=str(finding.kind), doubt=str(finding.doubt), operation=operation, **counts)
 
     @property
-    def finding(self) -> Finding:
-        return Finding(**asdict(self))
+    def finding(self) -> RolloutFinding:
+        return RolloutFinding(**asdict(self))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

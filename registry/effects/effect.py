@@ -24,7 +24,8 @@ from ..catalog.tables.revocations import REVOCATIONS
 from ..catalog.tables.roots import ROOTS, active_root
 from ..catalog.tables.services import SERVICES, get_instance
 from ..changes.access.compare import access_changes, entry_gains
-from ..changes.access.finding import Finding, Level, States
+from ..changes.access.finding import AccessFinding as Finding
+from ..changes.access.finding import Level, States
 from ..discovery_chain.chain import EntryKey
 from ..liveness.cached_tokens import machine_token_name
 from .changed import changed_rows

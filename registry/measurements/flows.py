@@ -12,7 +12,7 @@ from weft.protocol.instance_states import State
 
 from .calls import Calls, given_up
 from .gauges import Level
-from .graph import Link, build_links, service_and_subset
+from .graph import GraphLink, build_links, service_and_subset
 from .operations import is_path
 from .reasons import DENIED, unpack_reasons
 from .tally import (
@@ -151,7 +151,7 @@ class Traffic:
     # (instance, service) -> how many callers have ejected the instance
     ejected: Mapping[Pair, int] = field(default_factory=dict)
     states: Mapping[Pair, Callers] = field(default_factory=dict)  # by (instance, service)
-    links: Mapping[Pair, Link] = field(default_factory=dict)
+    links: Mapping[Pair, GraphLink] = field(default_factory=dict)
     reports: Reports | None = None
     # The successful calls that intentions forbid. They are in no flow, because a sidecar can make them up.
     forbidden: Mapping[Pair, int] = field(default_factory=dict)
@@ -205,7 +205,7 @@ def to_figures(tally: Tally) -> Figures:
 
 def sum_reports(
     reports: Reports, slow_above_s: Callable[[Pair], float] = lambda _: math.inf, *, with_links: bool = False
-) -> Steps[tuple[list[Flow], dict[Pair, Link]]]:
+) -> Steps[tuple[list[Flow], dict[Pair, GraphLink]]]:
     by_source: dict[str, dict[Edge, list[Row]]] = defaultdict(lambda: defaultdict(list))
     for batch in reports.calls:
         for edge, row in zip(batch.edges, batch.rows, strict=True):
@@ -263,7 +263,7 @@ def sum_batches[K: (Edge, Part)](
     return tallies
 
 
-def _rerouted_arrivals(link: Link) -> Sequence[Arrival]:
+def _rerouted_arrivals(link: GraphLink) -> Sequence[Arrival]:
     services = [service_and_subset(target)[0] or link.destination for target in link.targets]
     if services.count(link.destination) == len(services):
         return ()

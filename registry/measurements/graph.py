@@ -10,7 +10,7 @@ from .tally import Edge, Tally
 
 
 @dataclass(slots=True)
-class Link:
+class GraphLink:
     """Calls from one service to another. `targets` splits the calls by target id. `targets` is empty if only
     the called side reports, for example if the caller has no sidecar."""
 
@@ -20,9 +20,9 @@ class Link:
     targets: dict[str, Tally]
 
 
-def build_links(edges: Mapping[Edge, Tally]) -> tuple[Link, ...]:
+def build_links(edges: Mapping[Edge, Tally]) -> tuple[GraphLink, ...]:
     """Returns one link per pair of services, sorted. The caller's counts win over the called side's."""
-    by_pair: dict[tuple[str, str], Link] = {}
+    by_pair: dict[tuple[str, str], GraphLink] = {}
     inbound = []
     for edge, tally in edges.items():
         if edge.inbound:
@@ -48,7 +48,7 @@ def build_links(edges: Mapping[Edge, Tally]) -> tuple[Link, ...]:
     return tuple(by_pair[pair] for pair in sorted(by_pair))
 
 
-def _add_tally(by_pair: dict[tuple[str, str], Link], edge: Edge, tally: Tally) -> None:
+def _add_tally(by_pair: dict[tuple[str, str], GraphLink], edge: Edge, tally: Tally) -> None:
     """Adds the edge's tally to the link for its pair of services, and creates that link if needed.
 
     Never mutates a tally, because links share tallies with the input.
@@ -56,7 +56,7 @@ def _add_tally(by_pair: dict[tuple[str, str], Link], edge: Edge, tally: Tally) -
     pair = edge.source, edge.destination
     link = by_pair.get(pair)
     if link is None:
-        link = by_pair[pair] = Link(*pair, tally, {})
+        link = by_pair[pair] = GraphLink(*pair, tally, {})
     else:
         link.calls = Tally.merge((link.calls, tally))
     if not edge.inbound:
@@ -75,7 +75,7 @@ def _with_streams(calls: Tally, called: Tally) -> Tally:
     return merged
 
 
-def _reached_services(link: Link) -> Iterable[str]:
+def _reached_services(link: GraphLink) -> Iterable[str]:
     yield link.destination
     for target in link.targets:
         yield service_and_subset(target)[0]

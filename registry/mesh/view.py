@@ -19,7 +19,13 @@ from ..errors import NotFound
 from .compile import ProxyCompiler
 from .endpoints import EndpointHealth, endpoint_health, endpoints, health_of_entries, subset_of
 from .gateway_addresses import WATCH_MESH_GATEWAYS
-from .gateways.egress_links import Link, find_egress_link, has_healthy_endpoint, link_watch_keys, replicas_of
+from .gateways.egress_links import (
+    EgressLink,
+    find_egress_link,
+    has_healthy_endpoint,
+    link_watch_keys,
+    replicas_of,
+)
 from .gateways.roles import as_proxy
 from .origins import Origins, add_imported_origins, denial_origins, inbound_origins, outbound_origins
 from .outbound import Caller
@@ -123,7 +129,7 @@ def _has_instance(state: State, service: str) -> bool:
     return any(endpoint.healthy or endpoint.is_unknown for endpoint in endpoints(state, service).endpoints)
 
 
-def _replica_health(state: State, link: Link, service: str, subset: str) -> list[EndpointHealth]:
+def _replica_health(state: State, link: EgressLink, service: str, subset: str) -> list[EndpointHealth]:
     """Returns the health of the egress gateway's replicas, which callers see as the service's instances."""
     is_well = has_healthy_endpoint(state, service, subset)
     behind = "" if is_well else f"{service} has no healthy instance behind it"

@@ -48,7 +48,7 @@ class OwnLog(Protocol):
         """Handles a peer's answer to our `log_summary`. Returns whether the logs differ."""
 
 
-class Link:
+class RaftLink:
     """The outgoing connection to a peer. It connects at once, and keeps reconnecting until `close`."""
 
     def __init__(

@@ -43,7 +43,7 @@ from .flusher import Flusher
 from .handshake import LocalInfo, build_identity
 from .leader_retry import LeaderRetry
 from .leader_service import LeaderService
-from .link import Link, Peer
+from .link import Peer, RaftLink
 from .member_rules import Join
 from .membership import Membership
 from .options import Options
@@ -575,7 +575,7 @@ class Replica:
         """Keeps this data directory from starting again, so that no leader overwrites its log."""
         await self._disk.run(self._store.mark_diverged)
 
-    def _link_to(self, server_id: str) -> Link | None:
+    def _link_to(self, server_id: str) -> RaftLink | None:
         return self._transport.link_to(server_id) if self._transport else None
 
     def _require_transport(self) -> Transport:

@@ -13,7 +13,7 @@ from ..raft.config import Change, Member
 from ..raft.limits import LIMITS
 from ..raft.node import NodeStatus, PeerStatus
 from .driver import Driver
-from .link import Link
+from .link import RaftLink
 from .member_rules import Cluster, Server
 
 log = structlog.get_logger(__name__)
@@ -25,7 +25,11 @@ class Roster:
     """The leader's view of the members. It remembers since when each learner has kept up."""
 
     def __init__(
-        self, driver: Driver, view: Callable[[], State], link_to: Callable[[str], Link | None], tick_s: float
+        self,
+        driver: Driver,
+        view: Callable[[], State],
+        link_to: Callable[[str], RaftLink | None],
+        tick_s: float,
     ) -> None:
         self._driver = driver
         self._view = view

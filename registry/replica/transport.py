@@ -16,7 +16,7 @@ from . import connection, limits
 from .errors import PeerRefused, Twin
 from .flusher import Flusher
 from .handshake import PROTOCOL
-from .link import Link, Peer, RandomFn
+from .link import Peer, RaftLink, RandomFn
 from .listener import Host, Listener
 from .options import Options
 from .peer_tls import PeerContexts
@@ -30,7 +30,7 @@ class Transport:
         self._random = random
         self._flusher = flusher
         self._contexts = PeerContexts(options.tls, options.datacenter)
-        self._links: dict[str, Link] = {}
+        self._links: dict[str, RaftLink] = {}
         self._config = Config()
         self._callers: dict[str, Peer] = {}  # the connected servers, including those not yet members
         self._found: dict[str, Peer] = {}  # where servers have answered since the last configuration
@@ -73,7 +73,7 @@ class Transport:
                 self._ending.spawn(link.close(), "closing a link")
         for server_id, peer in wanted.items():
             if server_id not in self._links:
-                self._links[server_id] = Link(
+                self._links[server_id] = RaftLink(
                     peer, self._build_hello, self._contexts, self._random, self._flusher, self._host
                 )
 
@@ -110,7 +110,7 @@ class Transport:
         if link := self._links.get(message.to):
             link.send(message)
 
-    def link_to(self, server_id: str) -> Link | None:
+    def link_to(self, server_id: str) -> RaftLink | None:
         return self._links.get(server_id)
 
     def peers_with_other_log(self) -> list[Peer]:

@@ -15,7 +15,7 @@ from .match import Matcher, matcher_inputs, names_grpc_call
 from .multi_value import OnAmbiguity
 from .normalize import path_variants
 from .tokens import TokenResult, Verifier
-from .verdicts import Finding, Findings
+from .verdicts import Findings, JwtFinding
 
 Verifiers = Mapping[str, Verifier]
 
@@ -38,7 +38,7 @@ class _RequestCheck:
         self._request = request
         self._now = now
         self._verifiers = verifiers
-        self._found: dict[str, tuple[TokenResult, Finding]] = {}
+        self._found: dict[str, tuple[TokenResult, JwtFinding]] = {}
 
     def jwt_error(self, requirement: Requirement) -> str:
         errors = []
@@ -52,10 +52,10 @@ class _RequestCheck:
             errors.append(error)
         return errors[0] if errors else ""
 
-    def _verify(self, provider: str) -> tuple[TokenResult, Finding]:
+    def _verify(self, provider: str) -> tuple[TokenResult, JwtFinding]:
         verifier = self._verifiers[provider]
         token = verifier.verify(self._request.head, self._request.extra)
-        found = self._found[provider] = token, Finding(verifier, token, self._now)
+        found = self._found[provider] = token, JwtFinding(verifier, token, self._now)
         return found
 
     def make_verdict(self, allowed: bool, reason: str, *, unproven: bool = False) -> RequestVerdict:

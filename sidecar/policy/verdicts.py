@@ -16,7 +16,7 @@ from .tokens import KeySet, TokenResult, Verifier
 VERDICTS_MAX: Final = 16  # for one head; a request tries them in turn, and a full cache is emptied
 
 
-class Finding:
+class JwtFinding:
     """The results of the tests that the rules have made on one provider's JWT, without the claims' values."""
 
     __slots__ = ("_claims", "error", "lacks_key", "location", "verifier")
@@ -44,7 +44,7 @@ class Finding:
         return True
 
 
-Findings = tuple[Finding, ...]  # in the order in which the rules asked for the tokens
+Findings = tuple[JwtFinding, ...]  # in the order in which the rules asked for the tokens
 Judge = Callable[[Head, Block, float], tuple[Findings, Any]]
 """Takes the head with all that matchers read, the request with its tokens, and the time in Unix seconds."""
 
@@ -99,7 +99,7 @@ class VerdictCache:
         If so, `self.claims` holds the headers that forward this request's claims.
         """
         self.claims = ()
-        finding: Finding
+        finding: JwtFinding
         for finding in findings:
             token = finding.verifier.verify(request.head, request.extra)
             if not finding.holds_for(token, now):

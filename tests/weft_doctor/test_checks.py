@@ -11,7 +11,7 @@ from weft.protocol.releases import THIS_RELEASE
 from weft.protocol.supervised import APPLICATION_CHECK
 from weft_cli.client.wording import format_names
 from weft_doctor import checks as mesh
-from weft_doctor.finding import SHOWN_MAX, Finding, Step, limit_findings
+from weft_doctor.finding import SHOWN_MAX, DoctorFinding, Step, limit_findings
 
 
 @pytest.mark.parametrize(
@@ -120,7 +120,10 @@ def test_long_list_of_findings_is_truncated() -> None:
 
 
 def test_truncated_findings_keep_worst_severity() -> None:
-    found = [Finding("note", "")] * SHOWN_MAX + [Finding("note", ""), Finding("problem", "")]
+    found = [DoctorFinding("note", "")] * SHOWN_MAX + [
+        DoctorFinding("note", ""),
+        DoctorFinding("problem", ""),
+    ]
     assert told(limit_findings(found, Step("vm1", "x")))[-1] == ["problem", "and 2 more", "on vm1: x"]
 
 

@@ -54,7 +54,7 @@ class Sharing(TypedDict):
     SharedRoles: NotRequired[SharedRoles]
 
 
-class Link(Stream, Sharing):
+class PeeringLink(Stream, Sharing):
     ExportedNotAllowed: Annotated[list[str], "Exported services that no intention lets the peer call."]
     AllowedNotExported: Annotated[list[str], "The reverse."]
     Warnings: list[str]
@@ -72,7 +72,7 @@ class Peering(TypedDict):
     PeerServerAddresses: Annotated[list[str], "Empty unless this side dials."]
     StreamStatus: StreamStatus
     Remote: Remote
-    Link: Link
+    Link: PeeringLink
     CreateIndex: int
     ModifyIndex: int
 
@@ -97,4 +97,4 @@ class ImportedServices(TypedDict):
     ImportedServices: list[ImportedName]
 
 
-INLINE = (StreamStatus, Remote, SharedRoles, Link, Consumers, ImportedName, Stream, Sharing)
+INLINE = (StreamStatus, Remote, SharedRoles, PeeringLink, Consumers, ImportedName, Stream, Sharing)

@@ -32,7 +32,7 @@ from ..protocol.lineage import Lineage
 from . import PROBLEMS_MAX, PROCESS_ID_BYTES
 from .errors import CallBroken, CredentialRejected, CredentialSuspended, RegistryUnreachable
 from .heartbeats import Watchdog, own_troubles
-from .links import Link, Links
+from .links import Links, RegistryChannel
 from .patches import apply_patch
 from .pinned_roots import PinnedRoots
 from .server_list import ServerList
@@ -104,7 +104,7 @@ class Session:
         self._use_servers(self._given)
         self.address = self._given[0]
         self._tried: set[str] = set()  # the servers that have failed since the last delta
-        self._link: Link | None = None
+        self._link: RegistryChannel | None = None
         self._calls: set[grpc.aio.Call] = set()
         self._reported: list[Trouble] = []
         self._outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] | None = None  # None unless subscribed
@@ -290,7 +290,7 @@ class Session:
         await watchdog.wait_for_silence(can_move)
         await self.close()
 
-    async def _close_on_address_change(self, link: Link) -> None:
+    async def _close_on_address_change(self, link: RegistryChannel) -> None:
         """Closes the channel when this machine's IP address changes. gRPC would take 15 s to notice."""
         server = link.address
         with suppress(ConfigError):  # raised if there is no route to the server; the call then fails anyway
@@ -325,7 +325,7 @@ class Session:
         if self._outbox is not None:
             self._outbox.put_nowait(mesh_pb2.SubscribeRequest(data_plane=data_plane))
 
-    def _connect(self) -> Link:
+    def _connect(self) -> RegistryChannel:
         if self not in self._links.chosen:
             self.address = self._usual_address() or self.address
             self._links.chosen[self] = self._root, self.address
@@ -341,7 +341,9 @@ class Session:
         return open_channel(self.address, pinned, (*_OPTIONS, handshake_timeout(timeout_s)))
 
     @asynccontextmanager
-    async def _stream(self, link: Link, method: str, messages: AsyncIterator[Any]) -> AsyncIterator[Any]:
+    async def _stream(
+        self, link: RegistryChannel, method: str, messages: AsyncIterator[Any]
+    ) -> AsyncIterator[Any]:
         """Opens a bidirectional call, and sends the messages from a task of its own. If grpc.aio got the
         iterator, it would keep waiting on it after the call has ended."""
         stream = getattr(mesh_pb2_grpc.MeshStub(link.channel), method)(metadata=self._metadata)
@@ -355,7 +357,7 @@ class Session:
             await tasks.close()
 
     @asynccontextmanager
-    async def _handle_errors(self, link: Link, call: grpc.aio.Call) -> AsyncIterator[None]:
+    async def _handle_errors(self, link: RegistryChannel, call: grpc.aio.Call) -> AsyncIterator[None]:
         address = link.address
         self._calls.add(call)
         try:
@@ -373,7 +375,7 @@ class Session:
         finally:
             self._calls.discard(call)
 
-    async def _drop_if_failed(self, link: Link) -> None:
+    async def _drop_if_failed(self, link: RegistryChannel) -> None:
         """Closes and forgets the channel if it is in TRANSIENT_FAILURE, and counts a failed dial.
 
         gRPC would go on dialling by itself, without the pauses that protect a starting server.

@@ -58,8 +58,8 @@ class Doubt(StrEnum):
         return list(cls).index(cls(doubt))
 
 
-class Finding(NamedTuple):
-    """Names no service, because a reader may lack the right to see it."""
+class RolloutFinding(NamedTuple):
+    """One result of a watch or a canary. It names no service, as a reader may lack the right to see it."""
 
     kind: str
     bad: int = 0
@@ -74,6 +74,6 @@ class Finding(NamedTuple):
     old_is_edge: bool = False  # the old counts are those of all operations together
 
 
-def grounds(findings: Iterable[Finding]) -> tuple[Finding, ...]:
+def grounds(findings: Iterable[RolloutFinding]) -> tuple[RolloutFinding, ...]:
     """Leaves out what a leader has only noted for the next one."""
     return tuple(finding for finding in findings if finding.kind != Kind.TAKEN_BACK)

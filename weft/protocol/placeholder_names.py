@@ -1,7 +1,7 @@
 """Sans-IO. The names that stand in for a service in figures and logs. No service can have such a name.
 
-A plaintext caller has reached a permissive service without a certificate. Its name
-says where a call came from, and proves nothing.
+A plaintext caller has reached a permissive service without a certificate. Its name says where a call came
+from, and proves nothing.
 """
 
 OTHER_PLAINTEXT_CALLERS = "(plaintext)"

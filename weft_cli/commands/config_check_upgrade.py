@@ -12,11 +12,11 @@ from weft.protocol.releases import THIS_RELEASE
 
 from ..client.api_options import api_options
 from ..upgrade_checks import guards, logins, open_ports, peers, registrations, versions
-from ..upgrade_checks.finding import Finding
+from ..upgrade_checks.finding import UpgradeFinding
 from ..views.output import say, show_json, takes_format
 from ..views.progress import working
 
-Check = Callable[[ApiClient], Iterator[Finding]]
+Check = Callable[[ApiClient], Iterator[UpgradeFinding]]
 
 CHECKS: dict[str, Check] = {
     "agents": versions.check_agents,
@@ -43,11 +43,13 @@ def check_upgrade(api: ApiClient, form: str) -> None:
     """
     findings = list(_run(api, "servers", versions.check_servers))
     if any(finding.kind == "server" for finding in findings):  # older servers may lack the other routes
-        findings.append(Finding("unchecked", "", "cannot check anything else until the servers are upgraded"))
+        findings.append(
+            UpgradeFinding("unchecked", "", "cannot check anything else until the servers are upgraded")
+        )
     else:
         findings += (finding for subject, check in CHECKS.items() for finding in _run(api, subject, check))
     if why := api.acl_filter_hint(is_empty=True):
-        findings.append(Finding("unchecked", "", f"cannot check everything, because {why}"))
+        findings.append(UpgradeFinding("unchecked", "", f"cannot check everything, because {why}"))
     is_blocked = any(finding.blocks for finding in findings)
     if form == "json":
         show_json([{key.title(): value for key, value in row._asdict().items()} for row in findings])
@@ -59,9 +61,9 @@ def check_upgrade(api: ApiClient, form: str) -> None:
         raise click.exceptions.Exit(1)
 
 
-def _run(api: ApiClient, subject: str, check: Check) -> Iterator[Finding]:
+def _run(api: ApiClient, subject: str, check: Check) -> Iterator[UpgradeFinding]:
     try:
         with working(f"Checking {subject}"):
             yield from check(api)
     except ApiError as error:
-        yield Finding("unchecked", subject, f"cannot check the {subject}: {error}")
+        yield UpgradeFinding("unchecked", subject, f"cannot check the {subject}: {error}")

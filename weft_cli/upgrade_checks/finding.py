@@ -3,8 +3,8 @@
 from typing import NamedTuple
 
 
-class Finding(NamedTuple):
-    """A finding that `blocks` the upgrade makes the command fail; any other is a note."""
+class UpgradeFinding(NamedTuple):
+    """Something that an upgrade will change. If it `blocks`, the command fails; otherwise it is a note."""
 
     kind: str
     name: str

@@ -6,16 +6,16 @@ from itertools import product
 from weft.answers import Json
 from weft.api_client.client import ApiClient
 
-from .finding import Finding
+from .finding import UpgradeFinding
 
 
-def check_guards(api: ApiClient) -> Iterator[Finding]:
+def check_guards(api: ApiClient) -> Iterator[UpgradeFinding]:
     entries: list[Json] = api.get("/v1/mesh/entries")
     for entry in entries:
         if _asks_at_the_same_path(entry):
             name = f"{entry['Kind']}/{entry['Name']}"
             text = f"under {name}, a POST or a query to /ping, /healthz and the like will need a real allow"
-            yield Finding("authorizer", name, f"{text}, and Envoy will deny it", blocks=False)
+            yield UpgradeFinding("authorizer", name, f"{text}, and Envoy will deny it", blocks=False)
     yield from _check_hidden_paths(entries)
 
 
@@ -27,7 +27,7 @@ def _asks_at_the_same_path(value: object) -> bool:
     return bool(is_plain) or any(map(_asks_at_the_same_path, value.values()))
 
 
-def _check_hidden_paths(documents: list[Json]) -> Iterator[Finding]:
+def _check_hidden_paths(documents: list[Json]) -> Iterator[UpgradeFinding]:
     published: dict[str, set[str]] = {}  # by gateway
     hiding = set[str]()
     for route in (row for row in documents if row["Kind"] == "http-route"):
@@ -42,7 +42,9 @@ def _check_hidden_paths(documents: list[Json]) -> Iterator[Finding]:
         for name, other in product(sorted(reach), repeat=2):
             if name != other and (shared := (reach[name] - {name}) & reach[other]):
                 text = f"gateway {gateway} will refuse what {name} routes to a hidden path of {min(shared)}"
-                yield Finding("hidden", name, f"{text}; if that must pass, publish it in a rule of its own")
+                yield UpgradeFinding(
+                    "hidden", name, f"{text}; if that must pass, publish it in a rule of its own"
+                )
 
 
 def _reach(documents: list[Json], services: set[str]) -> dict[str, frozenset[str]]:

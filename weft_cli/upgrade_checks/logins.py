@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from weft.answers.acl import AuthMethod
 from weft.api_client.client import ApiClient, ApiError
 
-from .finding import Finding
+from .finding import UpgradeFinding
 
 
-def check_auth_methods(api: ApiClient) -> Iterator[Finding]:
+def check_auth_methods(api: ApiClient) -> Iterator[UpgradeFinding]:
     try:
         listed: list[AuthMethod] = api.get("/v1/acl/auth-methods")
     except ApiError as error:
@@ -23,4 +23,4 @@ def check_auth_methods(api: ApiClient) -> Iterator[Finding]:
                 f"auth method {name} gets its keys from {url}; on each server, root, the user nomad or the "
                 "server's own user must hold that port, or logins fail"
             )
-            yield Finding("auth-method", name, text, blocks=False)
+            yield UpgradeFinding("auth-method", name, text, blocks=False)

@@ -6,10 +6,10 @@ from weft.api_client.client import ApiClient
 from weft.kernel.codes import Code
 from weft.protocol.check_outputs import EXPOSED_FILTER, code_of_check
 
-from .finding import Finding
+from .finding import UpgradeFinding
 
 
-def check_open_ports(api: ApiClient) -> Iterator[Finding]:
+def check_open_ports(api: ApiClient) -> Iterator[UpgradeFinding]:
     for check in api.get("/v1/health/state/any", filter=EXPOSED_FILTER):
         code, facts = code_of_check(check)
         if code is Code.EXPOSED:
@@ -19,4 +19,4 @@ def check_open_ports(api: ApiClient) -> Iterator[Finding]:
                 "Otherwise bind it to 127.0.0.1, or add --public-port: its next start closes the port, and "
                 "gets no calls where it cannot"
             )
-            yield Finding("open-port", name, text, blocks=False)
+            yield UpgradeFinding("open-port", name, text, blocks=False)

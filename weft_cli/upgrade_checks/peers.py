@@ -9,10 +9,10 @@ from weft.api_client.client import ApiClient
 from weft.protocol.peers import qualified, split_qualified
 from weft.protocol.releases import THIS_RELEASE, release_of
 
-from .finding import Finding
+from .finding import UpgradeFinding
 
 
-def check_ways_to_peers(api: ApiClient) -> Iterator[Finding]:
+def check_ways_to_peers(api: ApiClient) -> Iterator[UpgradeFinding]:
     entries: list[Json] = api.get("/v1/mesh/entries")
     if not any(map(_names_peer, entries)):
         return
@@ -54,7 +54,7 @@ def _owners(documents: list[Json], upstreams: list[str]) -> Iterator[tuple[str, 
 
 def _check_caller(
     api: ApiClient, caller: str, service: str, target: str, *, can_check: bool
-) -> Iterator[Finding]:
+) -> Iterator[UpgradeFinding]:
     if api.get("/v1/connect/intentions/check", source=caller, destination=service)["Allowed"]:
         return
     name = f"{caller} => {service}"
@@ -63,13 +63,15 @@ def _check_caller(
     deciding = next((row for row in matching if row["DestinationName"] in (service, "*")), None)
     if deciding is None:
         remedy = f"if it must, run: weft intention create {caller} {service}"
-        yield Finding("failover", name, f"{lost}, which the default denies to it; {remedy}")
+        yield UpgradeFinding("failover", name, f"{lost}, which the default denies to it; {remedy}")
     elif any(permission.get("JWT") for permission in deciding.get("Permissions") or ()):
         remedy = f"if it must, require the JWT for all of {service}, or call {target} by name"
-        yield Finding("failover", name, f"{lost}, because a permission has a JWT; {remedy}")
+        yield UpgradeFinding("failover", name, f"{lost}, because a permission has a JWT; {remedy}")
     elif deciding.get("Permissions") and not can_check:
         remedy = f"give it sidecars of {THIS_RELEASE} before you upgrade the servers"
-        yield Finding("failover", name, f"{lost}, because its proxies cannot check permissions; {remedy}")
+        yield UpgradeFinding(
+            "failover", name, f"{lost}, because its proxies cannot check permissions; {remedy}"
+        )
     elif deciding.get("Permissions"):
         text = f"the permissions of {name} will also hold for the requests that go on to {target}"
-        yield Finding("failover", name, text, blocks=False)
+        yield UpgradeFinding("failover", name, text, blocks=False)

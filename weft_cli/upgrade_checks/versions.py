@@ -9,28 +9,28 @@ from weft.api_client.client import ApiClient, ApiError
 from weft.protocol.releases import PREVIOUS_RELEASE, is_too_old, too_old
 
 from ..client.suggestions import SIDECAR
-from .finding import Finding
+from .finding import UpgradeFinding
 
 
-def _check_version(kind: str, name: str, version: str) -> Iterator[Finding]:
+def _check_version(kind: str, name: str, version: str) -> Iterator[UpgradeFinding]:
     if is_too_old(version):
-        yield Finding(kind, name, too_old(f"{kind} {name}", version))
+        yield UpgradeFinding(kind, name, too_old(f"{kind} {name}", version))
 
 
 def _members(api: ApiClient, role: str) -> list[Json]:
     return [member for member in api.get("/v1/agent/members") if member["Tags"]["role"] == role]
 
 
-def check_servers(api: ApiClient) -> Iterator[Finding]:
+def check_servers(api: ApiClient) -> Iterator[UpgradeFinding]:
     for server in _members(api, "consul"):
         if server["Name"] == "(unknown)":  # its `build` is that of the server that answers
             text = f"the server at {server['Addr']} has not registered its version; start or remove it"
-            yield Finding("unchecked", server["Addr"], text)
+            yield UpgradeFinding("unchecked", server["Addr"], text)
         else:
             yield from _check_version("server", server["Name"], server["Tags"].get("build", ""))
 
 
-def check_agents(api: ApiClient) -> Iterator[Finding]:
+def check_agents(api: ApiClient) -> Iterator[UpgradeFinding]:
     # An agent without a join token is no member, but its node has its version too.
     metas = {node["Node"]: node["Meta"] or {} for node in api.get("/v1/catalog/nodes")}
     members = {member["Name"] for member in _members(api, "node")}
@@ -41,10 +41,12 @@ def check_agents(api: ApiClient) -> Iterator[Finding]:
         yield _stopped("agent", name)
 
 
-def check_proxies(api: ApiClient) -> Iterator[Finding]:
+def check_proxies(api: ApiClient) -> Iterator[UpgradeFinding]:
     response: Proxies = api.get("/v1/mesh/proxies")
     for server in response["Silent"]:
-        yield Finding("unchecked", server, f"cannot check the proxies at server {server}: it does not answer")
+        yield UpgradeFinding(
+            "unchecked", server, f"cannot check the proxies at server {server}: it does not answer"
+        )
     has_absent = any(proxy["State"] == "absent" for proxy in response["Proxies"])
     running = _running_instances(api) if has_absent else set()
     for proxy in response["Proxies"]:
@@ -55,7 +57,7 @@ def check_proxies(api: ApiClient) -> Iterator[Finding]:
                 yield from _check_version("proxy", name, proxy["Version"])
         elif name.partition("/")[2] in running:
             text = f"cannot check proxy {name}: it is connected to no server, though its instance is healthy"
-            yield Finding("unchecked", name, f"{text}; see: weft doctor")
+            yield UpgradeFinding("unchecked", name, f"{text}; see: weft doctor")
         else:
             yield _stopped("proxy", name)
 
@@ -75,12 +77,12 @@ def _running_instances(api: ApiClient) -> set[str]:
     return {instance for instance in checked - failing if instance.partition("/")[0] not in failed_nodes}
 
 
-def _stopped(kind: str, name: str) -> Finding:
+def _stopped(kind: str, name: str) -> UpgradeFinding:
     text = f"{kind} {name} is not connected, so its version is unknown"
-    return Finding(kind, name, f"{text}; start it only with {PREVIOUS_RELEASE} or later", blocks=False)
+    return UpgradeFinding(kind, name, f"{text}; start it only with {PREVIOUS_RELEASE} or later", blocks=False)
 
 
-def check_peers(api: ApiClient) -> Iterator[Finding]:
+def check_peers(api: ApiClient) -> Iterator[UpgradeFinding]:
     try:
         peerings: list[Peering] = api.get("/v1/peerings")
     except ApiError as error:
@@ -96,4 +98,4 @@ def check_peers(api: ApiClient) -> Iterator[Finding]:
             yield from _check_version("peer", name, link.get("Version", ""))
         else:
             why = link["LastError"] or "it has not connected yet"
-            yield Finding("unchecked", name, f"cannot check peer {name}: {why}")
+            yield UpgradeFinding("unchecked", name, f"cannot check peer {name}: {why}")

@@ -16,7 +16,7 @@ from weft_cli.client.api_options import api_options, is_address_given
 from weft_cli.views.output import show_result, takes_format
 from weft_cli.views.progress import working
 
-from ..finding import Finding, Step, note, problem, require_complete
+from ..finding import DoctorFinding, Step, note, problem, require_complete
 
 if TYPE_CHECKING:
     from ..machine import Machine
@@ -72,7 +72,7 @@ def command(context: click.Context, api: ApiClient, form: str, credential_path: 
 
 
 @working("Checking the mesh")
-def diagnose(context: click.Context, api: ApiClient, machine: Machine) -> list[Finding]:
+def diagnose(context: click.Context, api: ApiClient, machine: Machine) -> list[DoctorFinding]:
     """Runs the checks of the mesh and of `machine`'s processes, with the command's connection flags."""
     from ..causes import run_checks
 
@@ -82,14 +82,14 @@ def diagnose(context: click.Context, api: ApiClient, machine: Machine) -> list[F
     return run_checks(machine, api, flags, is_given=is_given, shares_token=shares_token)
 
 
-def finding_to_json(finding: Finding) -> dict[str, object]:
+def finding_to_json(finding: DoctorFinding) -> dict[str, object]:
     """Returns a finding as JSON. `Text` repeats the remedy, so a script may ignore `Remedy`."""
     text = "; ".join((finding.text, *map(str, finding.remedy)))
     remedy = [{"On": step.machine, "Run": step.command} for step in finding.remedy]
     return {"Level": finding.level, "Text": text} | ({"Remedy": remedy} if remedy else {})
 
 
-def _format_finding(finding: Finding) -> list[str]:
+def _format_finding(finding: DoctorFinding) -> list[str]:
     return [f"{finding.level:8} {finding.text}", *(f"{'':10} {step}" for step in finding.remedy)]
 
 
@@ -117,7 +117,7 @@ def _file_option(context: click.Context, name: str, variables: Sequence[str]) ->
     return str(Path(path).absolute()) if path else ""
 
 
-def _local_findings(here: str, credential_path: Path | None) -> Iterator[Finding]:
+def _local_findings(here: str, credential_path: Path | None) -> Iterator[DoctorFinding]:
     import importlib.metadata
 
     from .. import ports, redirects
@@ -130,24 +130,24 @@ def _local_findings(here: str, credential_path: Path | None) -> Iterator[Finding
         yield _check_credential(here, credential_path)
     yield from redirects.check_redirects(here)
     yield from ports.check_ports(here)
-    yield Finding("note", LOOPBACK)
+    yield DoctorFinding("note", LOOPBACK)
 
 
-def check_package_conflicts(installed: Mapping[str, Sequence[str]]) -> Iterator[Finding]:
+def check_package_conflicts(installed: Mapping[str, Sequence[str]]) -> Iterator[DoctorFinding]:
     """Reports other distributions that use our import names. `installed` maps names to distributions."""
     others = {name: sorted({*installed.get(name, ())} - {"weft"}) for name in OUR_NAMES}
     for name, distributions in others.items():
         if distributions:
-            yield Finding(
+            yield DoctorFinding(
                 "problem",
                 f"{' and '.join(distributions)} also installs the package {name!r}; "
                 "give Weft a virtual environment of its own",
             )
     if not any(others.values()):
-        yield Finding("ok", "no other package uses Weft's import names")
+        yield DoctorFinding("ok", "no other package uses Weft's import names")
 
 
-def _check_memfd(here: str) -> Finding:
+def _check_memfd(here: str) -> DoctorFinding:
     from weft.host import linux
 
     try:
@@ -163,24 +163,24 @@ def _check_memfd(here: str) -> Finding:
         return problem(
             "/proc is not mounted; TLS keys are loaded through it", Step(here, "mount -t proc proc /proc")
         )
-    return Finding("ok", "TLS keys load from memory")
+    return DoctorFinding("ok", "TLS keys load from memory")
 
 
-def _check_uvloop(here: str) -> Finding:
+def _check_uvloop(here: str) -> DoctorFinding:
     import importlib.util
 
     if importlib.util.find_spec("uvloop") is None:
         step = Step(here, f"{shlex.quote(sys.executable)} -m pip install uvloop")
         return note("uvloop is not installed; a sidecar then needs far more CPU", step)
-    return Finding("ok", "uvloop is installed")
+    return DoctorFinding("ok", "uvloop is installed")
 
 
-def _check_hot_path() -> Finding:
+def _check_hot_path() -> DoctorFinding:
     from sidecar import compiled
 
     text = f"the sidecar's hot path is {compiled.describe_mode()}"
     if not compiled.load():
-        return Finding("ok", text)
+        return DoctorFinding("ok", text)
     mend = (
         "unset it"
         if compiled.is_plain_forced()
@@ -189,7 +189,7 @@ def _check_hot_path() -> Finding:
     return note(f"{text}; to save CPU, {mend}")
 
 
-def _check_credential(here: str, path: Path) -> Finding:
+def _check_credential(here: str, path: Path) -> DoctorFinding:
     from weft.identity.credential import load
 
     try:
@@ -197,4 +197,4 @@ def _check_credential(here: str, path: Path) -> Finding:
     except ConfigError as error:
         step = Step(here, f"chmod 600 {shlex.quote(str(path.absolute()))}")
         return problem(str(error), *([step] if error.has_code(Code.FILE_EXPOSED) else []))
-    return Finding("ok", f"{path} is the credential of {credential.instance_key}")
+    return DoctorFinding("ok", f"{path} is the credential of {credential.instance_key}")

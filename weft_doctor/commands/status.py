@@ -9,7 +9,7 @@ from weft.kernel.errors import EnvironmentProblem
 from weft_cli.client.api_options import api_options
 from weft_cli.views.output import say, show_result, takes_format
 
-from ..finding import Finding, has_problem, is_consequence, require_complete
+from ..finding import DoctorFinding, has_problem, is_consequence, require_complete
 from ..overview import Overview, read_overview
 from ..status_screen import format_findings, format_overview
 from .doctor import diagnose, finding_to_json
@@ -44,7 +44,9 @@ def command(context: click.Context, api: ApiClient, form: str) -> None:
     require_complete(findings)
 
 
-def _select_findings(of_doctor: Sequence[Finding], of_overview: Sequence[Finding]) -> list[Finding]:
+def _select_findings(
+    of_doctor: Sequence[DoctorFinding], of_overview: Sequence[DoctorFinding]
+) -> list[DoctorFinding]:
     """Returns the problems, and then the notes on what was not checked. If both sources have a problem with
     the same server, doctor's is kept, because it names the cause."""
     explained = {
@@ -55,7 +57,7 @@ def _select_findings(of_doctor: Sequence[Finding], of_overview: Sequence[Finding
     return [*problems, *(finding for finding in findings if finding.level == "note" and finding.is_unchecked)]
 
 
-def _to_json(overview: Overview, findings: Sequence[Finding]) -> dict[str, object]:
+def _to_json(overview: Overview, findings: Sequence[DoctorFinding]) -> dict[str, object]:
     """Whatever the registry did not tell is null."""
     servers = [
         {

@@ -33,7 +33,7 @@ LEADERLESS_S = 5.0
 CLOSE_S = 0.5  # the wait for the server's close frame
 
 
-class Link:
+class AgentLink:
     """A WebSocket whose server has sent `greeting`. The owner awaits `run`, and calls `tick` every TICK_S."""
 
     def __init__(self, socket: ClientWebSocketResponse, greeting: Pong) -> None:
@@ -237,7 +237,7 @@ class _Exchange:
 
     def __init__(
         self,
-        link: Link,
+        link: AgentLink,
         number: int,
         request: ServerRequest,
         deadline: float,

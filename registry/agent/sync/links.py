@@ -19,7 +19,7 @@ from weft.mesh_client.server_list import ServerList
 
 from ...api.link_frames import FROM_SERVER, Pong
 from .exchange import REQUEST_TIMEOUT_S, NotProcessed
-from .link import TICK_S, Link
+from .link import TICK_S, AgentLink
 
 log = structlog.get_logger(__name__)
 
@@ -49,11 +49,13 @@ class Links:
         self._connect = connect
         self._trust_state = trust_state
         self._now = now
-        self._current: dict[str, Link] = {}
-        self._all: dict[Link, tuple[str, Hashable]] = {}  # link -> (address, trust state), even if draining
+        self._current: dict[str, AgentLink] = {}
+        self._all: dict[
+            AgentLink, tuple[str, Hashable]
+        ] = {}  # link -> (address, trust state), even if draining
         self._opening: dict[str, asyncio.Task[str]] = {}
         self._no_link_until: dict[str, float] = {}
-        self._demoted: set[Link] = set()
+        self._demoted: set[AgentLink] = set()
         self._monitor: asyncio.Task[None] | None = None
         self._search: asyncio.Task[None] | None = None
         self._probe: asyncio.Task[None] | None = None
@@ -94,7 +96,7 @@ class Links:
                 await asyncio.sleep(SEARCH_EVERY_S)
 
     @property
-    def leaderless_links(self) -> list[Link]:
+    def leaderless_links(self) -> list[AgentLink]:
         """The links whose servers have long had no leader. Empty while a better server may exist."""
         links = self._current.values()
         if not self._has_searched or any(link.is_healthy for link in links):
@@ -108,11 +110,11 @@ class Links:
             await link.ping()
         return bool(self.leaderless_links)
 
-    def get_ready_link(self, address: str) -> Link | None:
+    def get_ready_link(self, address: str) -> AgentLink | None:
         link = self._current.get(address)
         return link if link and not link.is_draining and not link.is_silent else None
 
-    async def open(self, address: str, within_s: float) -> Link | None:
+    async def open(self, address: str, within_s: float) -> AgentLink | None:
         """Returns a link to `address`, or None if that server refuses links. Raises NotProcessed."""
         reason = "server is not responding"
         link = self._current.get(address)
@@ -158,7 +160,7 @@ class Links:
             del self._opening[address]
         return "connection closed"
 
-    async def _run(self, address: str, link: Link) -> None:
+    async def _run(self, address: str, link: AgentLink) -> None:
         try:
             await link.run()
         finally:
@@ -200,10 +202,10 @@ class Links:
         for link in self.leaderless_links:
             link.reroute_requests(lambda request: request.needs_leader)
 
-    def _unhealthy_links(self) -> list[Link]:
+    def _unhealthy_links(self) -> list[AgentLink]:
         return [link for link in self._current.values() if not link.is_healthy and not link.is_draining]
 
-    def _drain_others(self, chosen: Link) -> None:
+    def _drain_others(self, chosen: AgentLink) -> None:
         for address, link in self._current.items():
             if link is not chosen and not link.is_draining:
                 if not link.is_healthy:
@@ -240,14 +242,14 @@ class Links:
                     unhealthy.drain()
 
 
-async def _complete_handshake(socket: aiohttp.ClientWebSocketResponse) -> Link:
+async def _complete_handshake(socket: aiohttp.ClientWebSocketResponse) -> AgentLink:
     """Waits for the server's first frame, and returns the new link. Raises NotProcessed."""
     try:
         message = await socket.receive()
         with suppress(DecodeError, UnicodeDecodeError):
             frames = FROM_SERVER.decode(message.data) if message.type is aiohttp.WSMsgType.BINARY else []
             if len(frames) == 1 and isinstance(frames[0], Pong):
-                return Link(socket, frames[0])
+                return AgentLink(socket, frames[0])
         raise NotProcessed("the server did not complete the handshake")
     except BaseException:
         await socket.close()

@@ -13,7 +13,7 @@ from weft.protocol.peers import split_qualified
 
 from ...acl.access import Access
 from ...changes import warnings
-from ...changes.access.finding import Finding, Level, States, format_findings
+from ...changes.access.finding import AccessFinding, Level, States, format_findings
 from ...changes.access.streams import MAY_BE_HTTP, measured_stream_findings
 from ...changes.certificates import uncovered_hosts
 from ...changes.impact import Impact, assess_impact, loses_plaintext
@@ -54,7 +54,7 @@ async def _traffic_over(call: Call, plan: Plan, span_s: float) -> Traffic:
     return traffic
 
 
-async def plan_findings(call: Call, plan: Plan, hour: Traffic | None = None) -> list[Finding]:
+async def plan_findings(call: Call, plan: Plan, hour: Traffic | None = None) -> list[AccessFinding]:
     """Returns the findings on how the plan changes access, as far as the token may read them.
 
     `hour` is the last hour's traffic. Without it, the traffic is read only if callers could newly forge
@@ -157,7 +157,9 @@ def _collect_warnings(
     )
     denied = yield from visible_effects(call.caller.may, reach.denied)
     text = "this denies callers of the last hour:"
-    cut = (Finding(Level.STRICTER, text, f"{effect.source} → {effect.destination}") for effect in denied)
+    cut = (
+        AccessFinding(Level.STRICTER, text, f"{effect.source} → {effect.destination}") for effect in denied
+    )
     texts[:0] = format_findings(cut, Level.STRICTER)
     texts[:0] = format_findings((yield from _cut_plaintext_callers(call, plan, reach.flows)), Level.STRICTER)
     ruled = {edit.name for edit in plan.edits if edit.kind in INTENTION_KINDS}
@@ -190,13 +192,13 @@ def _collect_warnings(
     return [*(config.Finding(Text=message) for message in texts), *(warning.document for warning in found)]
 
 
-def _cut_plaintext_callers(call: Call, plan: Plan, flows: Iterable[Flow]) -> Steps[list[Finding]]:
+def _cut_plaintext_callers(call: Call, plan: Plan, flows: Iterable[Flow]) -> Steps[list[AccessFinding]]:
     text = "this cuts off plaintext callers of the last hour:"
     findings = []
     for flow in flows:
         pair = flow.source, flow.destination
         if loses_plaintext(plan, *pair) and (source := caller_name(call.caller.may, *pair)):
-            findings.append(Finding(Level.STRICTER, text, f"{source} → {flow.destination}"))
+            findings.append(AccessFinding(Level.STRICTER, text, f"{source} → {flow.destination}"))
         yield
     return findings
 

@@ -10,7 +10,7 @@ from typing import Annotated, TypedDict
 from weft.answers import config as answers
 from weft.answers.marks import MAY_BE_EMPTY
 from weft.kernel.steps import Steps
-from weft.protocol.findings import Finding
+from weft.protocol.findings import RolloutFinding
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
@@ -206,7 +206,7 @@ async def undo(call: Call, body: Annotated[UndoOptions, MAY_BE_EMPTY]) -> Reply:
     return call.json(answers.Undone(Number=number, Kept=kept), header)
 
 
-def _leaders_findings(state: State, change: Change) -> Sequence[Finding]:
+def _leaders_findings(state: State, change: Change) -> Sequence[RolloutFinding]:
     """Returns what the watch has found of this change, or of the one that it has put back."""
     undone = state[CHANGES].get((change.undoes,))
     watch = state[CHANGE_WATCHES].get((undone.undoes if undone else change.number,))

@@ -10,7 +10,7 @@ from weft.kernel.timestamps import rfc3339_ms
 from ...acl.authorizer import Authorizer
 from ...catalog.state import State
 from ...catalog.tables.seen_calls import RETENTION_DAYS, SEEN_PLAINTEXT, SeenCall
-from ...changes.access.finding import Finding, Level, States, format_findings
+from ...changes.access.finding import AccessFinding, Level, States, format_findings
 from ...changes.impact import cut_plaintext_calls
 from ...changes.warnings import PlanWarning
 from ...config_entries.service_defaults import ServiceDefaults
@@ -42,6 +42,6 @@ def _describe(may: Authorizer, text: str, calls: Iterable[SeenCall]) -> Steps[li
     for call in sorted(calls, key=attrgetter("last_ms"), reverse=True):
         if source := caller_name(may, call.source, call.destination):
             subject = f"{source} → {call.destination} on {rfc3339_ms(call.last_ms)[:10]}"
-            findings.append(Finding(Level.STRICTER, text, subject))
+            findings.append(AccessFinding(Level.STRICTER, text, subject))
         yield
     return format_findings(findings, Level.STRICTER)

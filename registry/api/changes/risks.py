@@ -9,7 +9,7 @@ from weft.protocol.overrides import override_id
 
 from ...catalog.tables.changes import Cause, Change, owner_of
 from ...changes.access.compare import entry_gains
-from ...changes.access.finding import Finding, Level, States, format_findings, weakenings
+from ...changes.access.finding import AccessFinding, Level, States, format_findings, weakenings
 from ...changes.drift import find_overwrites
 from ...changes.plan import Plan
 from ...changes.scope import Scope
@@ -72,7 +72,7 @@ def _prunes_all(plan: Plan, owner: str) -> list[EntryKey]:
 
 async def _unseen_gains(
     call: Call, plan: Plan, changed_by_others: list[EntryKey], unrecorded: list[EntryKey]
-) -> list[Finding]:
+) -> list[AccessFinding]:
     """Any gain counts where somebody else has had the last word, and elsewhere only a lifted restriction."""
     states = States(plan.before, plan.after)
     findings = await review.compare_entries(call, states, [edit.key for edit in plan.edits])
@@ -94,7 +94,7 @@ async def plan_id(call: Call, plan: Plan) -> str:
 
 
 async def edit_risks(
-    call: Call, plan: Plan, access: Iterable[Finding], blind: list[str]
+    call: Call, plan: Plan, access: Iterable[AccessFinding], blind: list[str]
 ) -> list[answers.Finding]:
     """Returns the risks of deliberate edits, which only a strict apply refuses.
 

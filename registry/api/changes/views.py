@@ -7,7 +7,7 @@ from weft.kernel.durations import format_duration
 from weft.kernel.outcomes import OUTSIDE
 from weft.kernel.steps import Steps
 from weft.kernel.timestamps import rfc3339_ms
-from weft.protocol.findings import Finding, grounds
+from weft.protocol.findings import RolloutFinding, grounds
 from weft.protocol.placeholder_names import HIDDEN_CALLERS
 
 from ...acl.access import Access
@@ -87,7 +87,7 @@ def _render_watch(may: Authorizer, watch: ChangeWatch) -> answers.ChangeWatch:
     return shown | {"Findings": rows} if rows else shown
 
 
-def _render_finding(finding: Finding) -> answers.WatchFinding:
+def _render_finding(finding: RolloutFinding) -> answers.WatchFinding:
     return {
         "Kind": finding.kind,
         "Doubt": finding.doubt,

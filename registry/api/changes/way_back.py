@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from weft.kernel.codes import Code
-from weft.protocol.findings import Finding, Kind
+from weft.protocol.findings import Kind, RolloutFinding
 
 from ...changes.access.compare import access_changes
 from ...changes.access.finding import Level
@@ -18,7 +18,12 @@ _WAS_WORSE = "callers fared worse when the leader went back there"
 
 
 async def require_destination(
-    call: Call, plan: Plan, problem: str, remedy: str, findings: Sequence[Finding], *needed: Destination
+    call: Call,
+    plan: Plan,
+    problem: str,
+    remedy: str,
+    findings: Sequence[RolloutFinding],
+    *needed: Destination,
 ) -> None:
     """Raises Conflict, unless the plan takes access away or restores a guard, which must never wait.
 

@@ -6,7 +6,7 @@ from functools import partial
 
 from weft.protocol.features import XDS_FEATURES
 
-from ...changes.access.finding import Finding, Level, States
+from ...changes.access.finding import AccessFinding, Level, States
 from ...changes.warnings import gaps_in
 from ...config_entries.inbound import ServiceRateLimits
 from ...config_entries.service_defaults import ServiceDefaults
@@ -18,7 +18,7 @@ from ..http.handling import Call
 from .warnings import xds_proxies
 
 
-async def unapplied_limits(call: Call, states: States, keys: Collection[EntryKey]) -> list[Finding]:
+async def unapplied_limits(call: Call, states: States, keys: Collection[EntryKey]) -> list[AccessFinding]:
     services = {name for kind, name in keys if kind in (ServiceDefaults.KIND, ServiceRateLimits.KIND)}
     if not services:
         return []
@@ -34,5 +34,5 @@ async def unapplied_limits(call: Call, states: States, keys: Collection[EntryKey
             known = {limit for gap in old for limit in gap.limits}
             for limit in sorted({limit for gap in new for limit in gap.limits} - known):
                 text = f"this sets {limit}, which {plane.value} does not apply, for"
-                findings.append(Finding(Level.WARNING, text, service, service))
+                findings.append(AccessFinding(Level.WARNING, text, service, service))
     return findings

@@ -17,7 +17,7 @@ from ...catalog.tables.acl_binding_rules import method_rules
 from ...catalog.tables.config_entries import CONFIG_ENTRIES
 from ...catalog.tables.intentions import WILDCARD
 from ...changes import warnings
-from ...changes.access.finding import Finding, Level, States, format_findings
+from ...changes.access.finding import AccessFinding, Level, States, format_findings
 from ...changes.ignored import ignored_settings
 from ...changes.plan import Plan
 from ...config_entries.entry import Entry
@@ -53,7 +53,7 @@ PROXIES_MAX = 200  # each takes a few milliseconds to compile
 _PLANES = {plane.value: plane for plane in Plane}
 
 
-async def visible_findings(call: Call, states: States, keys: Collection[EntryKey]) -> list[Finding]:
+async def visible_findings(call: Call, states: States, keys: Collection[EntryKey]) -> list[AccessFinding]:
     return review.visible(call, await review.compare_entries(call, states, keys))
 
 

@@ -32,7 +32,7 @@ from ...config_entries.stop_conditions import Condition, parse
 from ...effects.effect import Effect
 from ...mesh.validation import check_nested_objects
 from ...rollouts.experiments.runner import evaluate_stop_conditions
-from ...rollouts.judge.stop_conditions import Finding
+from ...rollouts.judge.stop_conditions import ConditionResult
 from .. import review
 from ..http import can_read, parameters
 from ..http.declare import Routes
@@ -263,7 +263,9 @@ async def _stop_experiments(call: Call, rows: list[Experiment]) -> list[str]:
     return result.value.split(",") if result.value else []
 
 
-def _render_experiment(row: Experiment, observed: list[Finding], now_ms: int = 0) -> answers.Experiment:
+def _render_experiment(
+    row: Experiment, observed: list[ConditionResult], now_ms: int = 0
+) -> answers.Experiment:
     return {
         "Name": row.name,
         "Service": row.service,
@@ -279,7 +281,7 @@ def _render_experiment(row: Experiment, observed: list[Finding], now_ms: int = 0
     }
 
 
-def _render_finding(finding: Finding) -> answers.Observation:
+def _render_finding(finding: ConditionResult) -> answers.Observation:
     """Returns a stop condition's measurement as JSON. `Value` is null if there is too little data."""
     value = finding.value if finding.is_known else None
     return {

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from weft.pb.catalog.v1 import change_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
-from weft.protocol.findings import COUNT_MAX, Finding
+from weft.protocol.findings import COUNT_MAX, RolloutFinding
 
 from ...errors import Conflict
 from ..columns import Layout
@@ -103,7 +103,7 @@ class ChangeWatch:
     blind: tuple[str, ...] = ()  # touched services with a proxy that reports no calls
     undoes_doubt: bool = False
     undoes_slower: bool = False
-    findings: tuple[Finding, ...] = ()  # the grounds of the verdict
+    findings: tuple[RolloutFinding, ...] = ()  # the grounds of the verdict
 
     @property
     def runs(self) -> bool:
@@ -134,14 +134,15 @@ def apply_end_watch(draft: Draft, command: change_pb2.EndWatch) -> str:
         raise Conflict(f"the watch of change {command.number} has ended")
     verdict = Verdict(command.outcome, command.reason, command.source, command.destination)
     findings = (
-        Finding(*(getattr(finding, name) for name in Finding._fields)) for finding in command.findings
+        RolloutFinding(*(getattr(finding, name) for name in RolloutFinding._fields))
+        for finding in command.findings
     )
     store_verdict(draft, row, verdict, tuple(findings))
     return ""
 
 
 def store_verdict(
-    draft: Draft, row: ChangeWatch, verdict: Verdict, findings: tuple[Finding, ...] = ()
+    draft: Draft, row: ChangeWatch, verdict: Verdict, findings: tuple[RolloutFinding, ...] = ()
 ) -> None:
     ended = ChangeWatch(row.number, row.duration_ms, verdict=verdict, blind=row.blind, findings=findings)
     draft.put(CHANGE_WATCHES, ended)
@@ -152,11 +153,13 @@ def _delete_with_change(draft: Draft, row: Change) -> None:
     draft.delete_key(CHANGE_WATCHES, row.number)
 
 
-def verdict_to_pb(number: int, verdict: Verdict, findings: Iterable[Finding] = ()) -> change_pb2.EndWatch:
+def verdict_to_pb(
+    number: int, verdict: Verdict, findings: Iterable[RolloutFinding] = ()
+) -> change_pb2.EndWatch:
     return change_pb2.EndWatch(number=number, findings=map(_finding_to_pb, findings), **verdict._asdict())
 
 
-def _finding_to_pb(finding: Finding) -> change_pb2.EndWatch.Finding:
+def _finding_to_pb(finding: RolloutFinding) -> change_pb2.EndWatch.Finding:
     """Forged reports can make a count negative or absurd, which must not keep the watch from ending."""
     counts: dict[str, Any] = {
         name: max(0, min(value, COUNT_MAX)) for name, value in finding._asdict().items() if type(value) is int

@@ -9,7 +9,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ...catalog.tables.config_entries import get_config
 from ...config_entries.mesh_wide import Egress, EgressRule
-from .finding import Finding, Level, States
+from .finding import AccessFinding, Level, States
 
 Network = IPv4Network | IPv6Network
 # By IP version: the size of the largest blocks that one organisation holds, a /8 and a /16.
@@ -33,34 +33,38 @@ class _Grant(NamedTuple):
 _GrantsByHost = dict[Network | str, list[_Grant]]
 
 
-def diff_egress(states: States) -> Iterator[Finding | None]:
+def diff_egress(states: States) -> Iterator[AccessFinding | None]:
     old, new = (get_config(state, Egress.KIND, Egress.ONLY_NAME) for state in states)
     if not isinstance(old, Egress):
         return
     if old.default_allow:
         if isinstance(new, Egress) and not new.default_allow:
-            yield Finding(Level.STRICTER, "this ends egress to", "all hosts without a rule")
+            yield AccessFinding(Level.STRICTER, "this ends egress to", "all hosts without a rule")
         return
     if not isinstance(new, Egress) or new.default_allow:
-        yield Finding(Level.WARNING, "this removes the egress allow-list for", "all services")
+        yield AccessFinding(Level.WARNING, "this removes the egress allow-list for", "all services")
         return
     old_grants = yield from _grants_by_host(old)
     new_grants = yield from _grants_by_host(new)
     ended = yield from _uncovered((rule for rule in old.rules if rule not in new.rules), new_grants)
     added = yield from _uncovered((rule for rule in new.rules if rule not in old.rules), old_grants)
     for grant in ended:
-        yield Finding(Level.STRICTER, "this ends or narrows egress to", grant.host)
+        yield AccessFinding(Level.STRICTER, "this ends or narrows egress to", grant.host)
     vast = _vast_networks(grant.network for grant in added if grant.network)
     for grant in added:
         is_top_level_domain = grant.host.startswith("*.") and grant.host.count(".") == 1
         former = old_grants.get(grant.network or grant.host, ())
         if grant.network in vast or is_top_level_domain:
-            yield Finding(Level.WARNING, "this weakens the egress allow-list with a rule for", grant.host)
+            yield AccessFinding(
+                Level.WARNING, "this weakens the egress allow-list with a rule for", grant.host
+            )
         elif any(_drops_limit(other.rule, grant.rule) for other in former):
             text = "this opens the egress allow-list to all ports or services for"
-            yield Finding(Level.WARNING, text, grant.host)
+            yield AccessFinding(Level.WARNING, text, grant.host)
         else:
-            yield Finding(Level.OPENED, "this allows egress to", grant.host, opposite="this ends egress to")
+            yield AccessFinding(
+                Level.OPENED, "this allows egress to", grant.host, opposite="this ends egress to"
+            )
 
 
 def _grants_by_host(entry: Egress) -> Steps[_GrantsByHost]:
@@ -128,17 +132,17 @@ def _vast_networks(networks: Iterable[Network]) -> set[Network]:
     return vast
 
 
-def diff_clients(old: pb.Ingress, new: pb.Ingress, gateway: str) -> Iterator[Finding]:
+def diff_clients(old: pb.Ingress, new: pb.Ingress, gateway: str) -> Iterator[AccessFinding]:
     """Warns if a change widens a gateway's trusted proxies, or its allowed senders of the PROXY protocol."""
     if old.ports and _adds_vast_network(old.trusted_proxies, new.trusted_proxies):
-        yield Finding(Level.WARNING, "this lets any client send its own x-forwarded-for at", gateway)
+        yield AccessFinding(Level.WARNING, "this lets any client send its own x-forwarded-for at", gateway)
     senders = {port.port: port.proxy_protocol_from for port in old.ports if port.proxy_protocol_from}
     for new_port in (port for port in new.ports if port.port in senders):
         if not new_port.proxy_protocol_from or _adds_vast_network(
             senders[new_port.port], new_port.proxy_protocol_from
         ):
             text = "this lets others than the load balancers connect to"
-            yield Finding(Level.WARNING, text, f"{gateway}:{new_port.port}")
+            yield AccessFinding(Level.WARNING, text, f"{gateway}:{new_port.port}")
 
 
 def _adds_vast_network(old: Iterable[str], new: Iterable[str]) -> bool:

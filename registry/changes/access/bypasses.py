@@ -9,12 +9,12 @@ from weft.guards.kinds import missing_guards
 from weft.pb.mesh.v1.mesh_pb2 import HttpMatch
 from weft.proxy_rules.matches import covers_path, matches_path, path_of
 
-from .finding import Finding, Level
+from .finding import AccessFinding, Level
 from .gateway_rules import Rule, RuleTable, Site
 from .matches import literal_start, may_overlap
 
 
-def unguarded_rewrites(old: RuleTable, new: RuleTable, site: Site, place: str) -> Iterator[Finding]:
+def unguarded_rewrites(old: RuleTable, new: RuleTable, site: Site, place: str) -> Iterator[AccessFinding]:
     """Warns of the guards that a rule's rewritten requests met at another rule, which has lost them."""
     was = old.rules(site)
     for rule in new.rules(site):
@@ -29,10 +29,14 @@ def unguarded_rewrites(old: RuleTable, new: RuleTable, site: Site, place: str) -
                     kept = (*backend.guards, *(guard for other in same for guard in other.guards))
                     for guard in missing_guards(guarded.guards, kept):
                         subject = f"{place}{path_of(rule.match)} → {backend.destination}"
-                        yield Finding(Level.WARNING, f"rewritten requests no longer meet {guard} at", subject)
+                        yield AccessFinding(
+                            Level.WARNING, f"rewritten requests no longer meet {guard} at", subject
+                        )
 
 
-def prefix_bypasses(rule: Rule, rules: Sequence[Rule], table: RuleTable, place: str) -> Iterator[Finding]:
+def prefix_bypasses(
+    rule: Rule, rules: Sequence[Rule], table: RuleTable, place: str
+) -> Iterator[AccessFinding]:
     """Warns of backend paths that a new prefix rule exposes without the guards that other rules give them."""
     if not rule.match.path_prefix or rule.rewritten != rule.match:  # a rewritten request meets those guards
         return
@@ -42,7 +46,7 @@ def prefix_bypasses(rule: Rule, rules: Sequence[Rule], table: RuleTable, place: 
             if lost and (path := _path_through(rule, guarded, rules)):
                 for guard in lost:
                     subject = f"{place}{path} → {backend.destination}"
-                    yield Finding(Level.WARNING, f"this bypasses {guard} at", subject)
+                    yield AccessFinding(Level.WARNING, f"this bypasses {guard} at", subject)
 
 
 def _path_through(rule: Rule, guarded: Rule, rules: Sequence[Rule]) -> str:
@@ -59,7 +63,7 @@ def _path_through(rule: Rule, guarded: Rule, rules: Sequence[Rule]) -> str:
     return path if rest and taker is rule else ""
 
 
-def shadowed_guards(rules: Sequence[Rule], place: str) -> Iterator[Finding]:
+def shadowed_guards(rules: Sequence[Rule], place: str) -> Iterator[AccessFinding]:
     """Warns of guards that requests skip, because an earlier rule with the same or a regex match wins.
 
     An earlier rule with a longer prefix is taken to be deliberate.
@@ -76,9 +80,9 @@ def shadowed_guards(rules: Sequence[Rule], place: str) -> Iterator[Finding]:
             patterns.append((rule, literal_start(rule.match)))
 
 
-def _bypasses_by(earlier: Rule, rule: Rule, place: str) -> Iterator[Finding]:
+def _bypasses_by(earlier: Rule, rule: Rule, place: str) -> Iterator[AccessFinding]:
     if not earlier.backends:
         return
     for guard in missing_guards(rule.guards, earlier.guards):
         text = f"the earlier rule for {path_of(earlier.match)} lets requests bypass {guard} of"
-        yield Finding(Level.WARNING, text, place + path_of(rule.match))
+        yield AccessFinding(Level.WARNING, text, place + path_of(rule.match))

@@ -17,7 +17,7 @@ from ...config_entries.kinds import KINDS
 from ...config_entries.settings import changed_settings, declared_effects
 from ...discovery_chain.chain import EntryKey
 from .addresses import diff_egress
-from .finding import Finding, Guarding, Level, States
+from .finding import AccessFinding, Guarding, Level, States
 from .gateways import diff_gateways
 from .links import diff_links
 from .services import diff_services
@@ -26,7 +26,7 @@ from .streams import diff_streams
 
 def access_changes(
     before: State, after: State, keys: Collection[EntryKey], default_allow: bool
-) -> Steps[list[Finding]]:
+) -> Steps[list[AccessFinding]]:
     """Compares who may reach what in two states, and returns a finding for each difference.
 
     `keys` are the config entries that differ.
@@ -49,7 +49,9 @@ def access_changes(
     return findings
 
 
-def entry_gains(states: States, keys: Collection[EntryKey], default_allow: bool) -> Steps[list[Finding]]:
+def entry_gains(
+    states: States, keys: Collection[EntryKey], default_allow: bool
+) -> Steps[list[AccessFinding]]:
     findings = yield from access_changes(*states, keys, default_allow)
     return [finding for finding in findings if finding.level is not Level.STRICTER]
 
@@ -76,7 +78,7 @@ def _sort_by_guard(keys: Collection[EntryKey]) -> tuple[Guarding, list[EntryKey]
     return guarding, with_values
 
 
-def _diff_values(states: States, key: EntryKey) -> Iterator[Finding | None]:
+def _diff_values(states: States, key: EntryKey) -> Iterator[AccessFinding | None]:
     """Yields a finding for each security setting of one entry that the change weakens.
 
     An absent mesh-wide entry is compared by its defaults. Any other entry is compared only if it exists both
@@ -88,5 +90,7 @@ def _diff_values(states: States, key: EntryKey) -> Iterator[Finding | None]:
         for path, affects, was, now in changed_settings(old, new):
             if isinstance(guard := affects.guards, Weakened) and guard.when(was, now):
                 level = Level.OPENED if guard.is_evident else Level.WARNING
-                yield Finding(level, guard.text.format(name=name), guard.subject.format(old=was) or path)
+                yield AccessFinding(
+                    level, guard.text.format(name=name), guard.subject.format(old=was) or path
+                )
     yield None

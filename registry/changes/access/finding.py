@@ -27,7 +27,7 @@ class Level(Enum):
     OPENED = auto()  # the evident purpose of an allow or a route; a plan notes it
 
 
-class Finding(NamedTuple):
+class AccessFinding(NamedTuple):
     """One way in which a change alters who may reach what. Its message is `text`, then `subject`.
 
     It is visible with read access to the intentions of `service`. Without one, `right` names what must be
@@ -51,7 +51,7 @@ class Finding(NamedTuple):
         return self.gateway or self.service or "*"
 
 
-def weakenings(findings: Iterable[Finding]) -> list[Finding]:
+def weakenings(findings: Iterable[AccessFinding]) -> list[AccessFinding]:
     """Returns the findings that lift a restriction: a guard, or a deny, even if the default denies too."""
     return [found for found in findings if found.lifts or (found.level is Level.WARNING and found.opposite)]
 
@@ -69,7 +69,7 @@ def diff_guards(old: Guards, new: Guards) -> Iterator[tuple[Level, str]]:
             yield Level.STRICTER, f"from now on, {added} guards"
 
 
-def format_findings(findings: Iterable[Finding], *levels: Level) -> list[str]:
+def format_findings(findings: Iterable[AccessFinding], *levels: Level) -> list[str]:
     """Returns the messages of the findings at these levels. Findings with equal text share one message."""
     subjects_by_text: dict[str, dict[str, None]] = {}
     for finding in findings:

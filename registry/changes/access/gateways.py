@@ -16,18 +16,18 @@ from ...mesh.access import Gateway, compile_gateway
 from ...mesh.gateways.ingress_bindings import Route, exposed_services
 from .addresses import diff_clients
 from .bypasses import prefix_bypasses, shadowed_guards, unguarded_rewrites
-from .finding import Finding, Guarding, Level, States, describe_lost_guard, diff_guards
+from .finding import AccessFinding, Guarding, Level, States, describe_lost_guard, diff_guards
 from .gateway_rules import Backend, Rule, RuleTable, Site
 from .matches import may_overlap
 
 
-def diff_gateways(states: States, guarding: Guarding) -> Iterator[Finding | None]:
+def diff_gateways(states: States, guarding: Guarding) -> Iterator[AccessFinding | None]:
     for kind, name in _affected_gateways(states, guarding):
         for finding in _diff_gateway(states, kind, name):
             yield finding and finding._replace(gateway=name)
 
 
-def _diff_gateway(states: States, kind: str, name: str) -> Iterator[Finding | None]:
+def _diff_gateway(states: States, kind: str, name: str) -> Iterator[AccessFinding | None]:
     before = yield from compile_gateway(states.before, kind, name)
     after = yield from compile_gateway(states.after, kind, name)
     yield from _new_inherited_guards(before, after, name)
@@ -61,18 +61,20 @@ def _affected_gateways(states: States, guarding: Guarding) -> Iterator[EntryKey]
                 yield kind, name
 
 
-def _new_inherited_guards(before: Gateway, after: Gateway, gateway: str) -> Iterator[Finding | None]:
+def _new_inherited_guards(before: Gateway, after: Gateway, gateway: str) -> Iterator[AccessFinding | None]:
     for name in after.guards.published:
         known = {guard for route in before.guards.http_routes(name) for guard in route.guards}
         for route in after.guards.http_routes(name):
             for guard in missing_guards(route.guards, after.guards.common_guards(name)):
                 if guard not in known:
                     text = f"at gateway {gateway}, {guard} also applies to"
-                    yield Finding(Level.WARNING, text, f"a route of {name}", without_port(name), opposite="")
+                    yield AccessFinding(
+                        Level.WARNING, text, f"a route of {name}", without_port(name), opposite=""
+                    )
         yield None
 
 
-def _diff_vouched_headers(was: Sequence[Rule], now: Sequence[Rule], place: str) -> Iterator[Finding]:
+def _diff_vouched_headers(was: Sequence[Rule], now: Sequence[Rule], place: str) -> Iterator[AccessFinding]:
     """Reports the headers that a site's authorisers may set only before, or only after, the change.
 
     The gateway drops a client's copy of each header that an authoriser of the site may set.
@@ -82,13 +84,13 @@ def _diff_vouched_headers(was: Sequence[Rule], now: Sequence[Rule], place: str) 
     old = {header for rule in was for header in rule.vouched_headers}
     new = {header for rule in now for header in rule.vouched_headers}
     for header in sorted(old - new):
-        yield Finding(Level.WARNING, f"this lets clients send their own {header} at", place)
+        yield AccessFinding(Level.WARNING, f"this lets clients send their own {header} at", place)
     for header in sorted(new - old):
         text = f"rules and routers no longer see a client's own {header} at"
-        yield Finding(Level.OPENED, text, place, opposite="")
+        yield AccessFinding(Level.OPENED, text, place, opposite="")
 
 
-def _diff_rules(old: RuleTable, new: RuleTable, site: Site, place: str) -> Iterator[Finding | None]:
+def _diff_rules(old: RuleTable, new: RuleTable, site: Site, place: str) -> Iterator[AccessFinding | None]:
     was = old.rules(site)
     now = new.rules(site)
     if was == now:
@@ -102,7 +104,7 @@ def _diff_rules(old: RuleTable, new: RuleTable, site: Site, place: str) -> Itera
         yield None
 
 
-def _new_bypasses(old: RuleTable, new: RuleTable, site: Site, place: str) -> Iterator[Finding | None]:
+def _new_bypasses(old: RuleTable, new: RuleTable, site: Site, place: str) -> Iterator[AccessFinding | None]:
     """Yields the guard bypasses at `site` that exist after the change, but did not exist before it."""
     known = set()
     for finding in _bypasses(old, site, place):
@@ -112,7 +114,7 @@ def _new_bypasses(old: RuleTable, new: RuleTable, site: Site, place: str) -> Ite
         yield None if finding in known else finding
 
 
-def _bypasses(table: RuleTable, site: Site, place: str) -> Iterator[Finding | None]:
+def _bypasses(table: RuleTable, site: Site, place: str) -> Iterator[AccessFinding | None]:
     yield from shadowed_guards(table.rules(site), place)
     yield None
 
@@ -140,14 +142,14 @@ def _predecessors(rule: Rule, old: Sequence[Rule]) -> Iterator[Rule | None]:
     yield None
 
 
-def _diff_rule(old: Rule | None, new: Rule, before: RuleTable, place: str) -> Iterator[Finding]:
+def _diff_rule(old: Rule | None, new: Rule, before: RuleTable, place: str) -> Iterator[AccessFinding]:
     """Reports how guards and backends change for the requests that matched `old` and now match `new`."""
     old_guards = old.guards if old else ()
     old_backends = old.backends if old else ()
     where = place + max(path_of(old.match) if old else "", path_of(new.match), key=len)
     if new.backends or not old:
         for level, text in diff_guards(old_guards, new.guards):
-            yield Finding(level, text, where)
+            yield AccessFinding(level, text, where)
     for backend in new.reachable_backends:
         subject = f"{where} → {backend.destination}"
         former = [other for other in old_backends if other.destination == backend.destination]
@@ -156,9 +158,9 @@ def _diff_rule(old: Rule | None, new: Rule, before: RuleTable, place: str) -> It
             lost += _fewest_lost_guards(_guards_on_other_ways(backend, new, before), backend)
         for guard in lost:
             if guard not in old_guards:  # the gateway's own are reported above
-                yield Finding(Level.WARNING, describe_lost_guard(guard, backend.guards), subject)
+                yield AccessFinding(Level.WARNING, describe_lost_guard(guard, backend.guards), subject)
         if not any(other.selection == backend.selection for other in former):
-            yield Finding(Level.OPENED, "this publishes", subject, opposite="this stops publishing")
+            yield AccessFinding(Level.OPENED, "this publishes", subject, opposite="this stops publishing")
 
 
 def _has_same_paths(old: Rule, new: Rule) -> bool:

@@ -6,10 +6,10 @@ from ...catalog.tables.config_entries import get_config
 from ...config_entries.terminating_gateway import TerminatingGateway
 from ...discovery_chain.chain import EntryKey
 from ...mesh.gateways.egress_links import find_egress_link
-from .finding import Finding, Level, States
+from .finding import AccessFinding, Level, States
 
 
-def diff_links(states: States, keys: Iterable[EntryKey]) -> Iterator[Finding | None]:
+def diff_links(states: States, keys: Iterable[EntryKey]) -> Iterator[AccessFinding | None]:
     """Reports each service that comes behind an egress gateway, or whose CAFile is replaced or removed.
 
     A removed SNI is not reported: the gateway then verifies the instance's address, which is no weaker.
@@ -24,7 +24,7 @@ def diff_links(states: States, keys: Iterable[EntryKey]) -> Iterator[Finding | N
     for name in sorted(names):
         old, new = (find_egress_link(state, name) for state in states)
         if new:
-            link = Finding(Level.OPENED, "", name, gateway=new.gateway)
+            link = AccessFinding(Level.OPENED, "", name, gateway=new.gateway)
             if not old or old.gateway != new.gateway:
                 text = f"the gateway {new.gateway} now leads to"
                 yield link._replace(text=text, opposite=f"the gateway {new.gateway} no longer leads to")

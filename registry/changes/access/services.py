@@ -19,17 +19,17 @@ from ...mesh.access import NOT_EXPORTED, guarded_ports, guards_between, redirect
 from ...mesh.exports import consumers, sameness_groups
 from ...mesh.inbound import port_rules
 from ...mesh.permissive import is_permissive
-from .finding import Finding, Guarding, Level, States, describe_lost_guard, diff_guards
+from .finding import AccessFinding, Guarding, Level, States, describe_lost_guard, diff_guards
 
 
-def diff_services(states: States, guarding: Guarding, default_allow: bool) -> Iterator[Finding | None]:
+def diff_services(states: States, guarding: Guarding, default_allow: bool) -> Iterator[AccessFinding | None]:
     for name in dict.fromkeys(name for _, name in guarding[Guards.PORT]):
         yield from _diff_ports(states, name)
         yield None
     for _, name in guarding[Guards.PLAINTEXT]:
         if is_permissive(states.after, name) and not is_permissive(states.before, name):
             text = "this admits callers without an identity to"
-            yield Finding(Level.WARNING, text, name, name, opposite="this ends plaintext calls to")
+            yield AccessFinding(Level.WARNING, text, name, name, opposite="this ends plaintext calls to")
     if guarding[Guards.EXPORT]:
         yield from _new_exports(states)
     for service, sources in _affected_callers(states, guarding).items():
@@ -40,13 +40,15 @@ def diff_services(states: States, guarding: Guarding, default_allow: bool) -> It
             yield None
 
 
-def _new_exports(states: States) -> Iterator[Finding]:
+def _new_exports(states: States) -> Iterator[AccessFinding]:
     """An export shows a peer the service's instances, even if no intention lets it call them."""
     present = consumers(states.before)
     for service, peers in consumers(states.after).items():
         for peer in sorted(peers.difference(present.get(service, ()), present.get(WILDCARD, ()))):
             subject = f"{service} to {peer}"
-            yield Finding(Level.OPENED, "this exports", subject, service, opposite="this stops exporting")
+            yield AccessFinding(
+                Level.OPENED, "this exports", subject, service, opposite="this stops exporting"
+            )
 
 
 def _affected_callers(states: States, guarding: Guarding) -> dict[str, set[str] | None]:
@@ -107,21 +109,23 @@ def _callers(states: States, service: str) -> set[str]:
     return {WILDCARD, *(source for source, _ in chain(*rows))}
 
 
-def _diff_ports(states: States, service: str) -> Iterator[Finding]:
+def _diff_ports(states: States, service: str) -> Iterator[AccessFinding]:
     found = {}
     for port in sorted(guarded_ports(states.before, service) | guarded_ports(states.after, service)):
         old, new = (port_guards(port_rules(state, service, port)) for state in states)
-        found[port] = [Finding(level, text, service, service) for level, text in diff_guards(old, new)]
+        found[port] = [AccessFinding(level, text, service, service) for level, text in diff_guards(old, new)]
     return _findings_by_port(found)
 
 
 def _diff_caller(
     states: States, caller: str, service: str, peers: list[str], default_allow: bool
-) -> Iterator[Finding]:
+) -> Iterator[AccessFinding]:
     was, now = (check(state, caller, service, default_allow=default_allow).rows.intention for state in states)
-    allows = Finding(Level.OPENED, "this allows", f"{caller} → {service}", service, opposite="this denies")
+    allows = AccessFinding(
+        Level.OPENED, "this allows", f"{caller} → {service}", service, opposite="this denies"
+    )
     written = (ServiceIntentions.KIND, was.destination) if was else None
-    found: dict[str, list[Finding]] = {}
+    found: dict[str, list[AccessFinding]] = {}
     for port in sorted(
         guarded_ports(states.before, service, was) | guarded_ports(states.after, service, now)
     ):
@@ -173,7 +177,7 @@ def _overrides_default_deny(before: State, was: Intention | None, now: Intention
     return is_new and (was is None or (was.source_name == WILDCARD and not was.permissions_json))
 
 
-def _findings_by_port(found: dict[str, list[Finding]]) -> Iterator[Finding]:
+def _findings_by_port(found: dict[str, list[AccessFinding]]) -> Iterator[AccessFinding]:
     """Adds the port to each subject. A named port omits what the default port ("") has too."""
     for port, own in found.items():
         for finding in own:

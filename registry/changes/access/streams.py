@@ -22,13 +22,13 @@ from ...measurements.verdict import intentions_apply
 from ...mesh.access import guarded_ports
 from ...mesh.ports import default_port_of, ports_of, protocol_of
 from ...mesh.tcp_streams import Streams, streams_at
-from .finding import Finding, Guarding, Level, States
+from .finding import AccessFinding, Guarding, Level, States
 
 _FORGEABLE = "this lets callers forge x-forwarded-client-cert at"
 MAY_BE_HTTP = "if it serves HTTP, callers can now forge x-forwarded-client-cert at"
 
 
-def diff_streams(states: States, guarding: Guarding) -> Iterator[Finding | None]:
+def diff_streams(states: States, guarding: Guarding) -> Iterator[AccessFinding | None]:
     """Reports the ports that now pass TCP uninspected, so that callers could forge identity headers.
 
     It warns if the port of an existing service refused TCP before. A port that had no declared protocol may
@@ -45,15 +45,15 @@ def diff_streams(states: States, guarding: Guarding) -> Iterator[Finding | None]
             if now is not Streams.UNREAD or was is now:
                 continue
             if was is Streams.REFUSED and _exists(states.before, service):
-                yield Finding(Level.WARNING, _FORGEABLE, with_port(service, port), service)
+                yield AccessFinding(Level.WARNING, _FORGEABLE, with_port(service, port), service)
             else:
-                yield Finding(Level.OPENED, MAY_BE_HTTP, with_port(service, port), service)
+                yield AccessFinding(Level.OPENED, MAY_BE_HTTP, with_port(service, port), service)
         yield None
 
 
 def measured_stream_findings(
     states: States, keys: Iterable[EntryKey], flows: Iterable[Flow]
-) -> Steps[list[Finding]]:
+) -> Steps[list[AccessFinding]]:
     """Uses measured traffic to report HTTP ports that lose inspection, and TCP streams that will be refused.
 
     The metrics include no protocol and no port. The protocol is inferred from the byte counts, which exist
@@ -67,14 +67,14 @@ def measured_stream_findings(
             if is_changed and intentions_apply(states.before, flow.source, service):
                 flows_to[service].append(flow)
         yield
-    findings: list[Finding] = []
+    findings: list[AccessFinding] = []
     for service, own in sorted(flows_to.items()):
         findings += _findings_for_flows(states, service, own)
         yield
     return findings
 
 
-def _findings_for_flows(states: States, service: str, flows: list[Flow]) -> Iterator[Finding]:
+def _findings_for_flows(states: States, service: str, flows: list[Flow]) -> Iterator[AccessFinding]:
     ports = _ports(states, service)
     was = {port: streams_at(states.before, service, port) for port in ports}
     now = {port: streams_at(states.after, service, port) for port in ports}
@@ -82,12 +82,12 @@ def _findings_for_flows(states: States, service: str, flows: list[Flow]) -> Iter
     if is_unread and any(_is_http(flow.figures) for flow in flows):
         for port in ports:
             if was[port] is Streams.CLEANED:
-                yield Finding(Level.WARNING, _FORGEABLE, with_port(service, port), service)
+                yield AccessFinding(Level.WARNING, _FORGEABLE, with_port(service, port), service)
     closed = [port for port in ports if now[port] is Streams.REFUSED and was[port] is not Streams.REFUSED]
     if closed and any(_may_be_tcp(states.before, flow, service) for flow in flows):
         text = "some calls of the last hour may be TCP streams, which are refused from now on at"
         for port in closed:
-            yield Finding(Level.STRICTER, text, with_port(service, port), service)
+            yield AccessFinding(Level.STRICTER, text, with_port(service, port), service)
 
 
 def _services_of(keys: Iterable[EntryKey]) -> set[str]:

@@ -34,24 +34,26 @@ ANY = "*"
 WATCH_LINKS = watch_config_kind(TerminatingGateway.KIND)
 
 
-class Link(NamedTuple):
+class EgressLink(NamedTuple):
+    """A service that a terminating-gateway entry links, with the name of that gateway."""
+
     gateway: str
     service: LinkedService
 
 
-def _all_links(state: State) -> dict[str, Link]:
+def _all_links(state: State) -> dict[str, EgressLink]:
     bodies = tuple(row.body for row in state[CONFIG_ENTRIES].prefix((TerminatingGateway.KIND,)))
     return _index_by_service(bodies)
 
 
 @lru_cache(8)
-def _index_by_service(bodies: tuple[bytes, ...]) -> dict[str, Link]:
+def _index_by_service(bodies: tuple[bytes, ...]) -> dict[str, EgressLink]:
     """Maps each service to its egress gateway. If two gateways list a service, the first by name wins."""
     entries = (cast(TerminatingGateway, decode_entry(body)) for body in reversed(bodies))
-    return {service.name: Link(entry.name, service) for entry in entries for service in entry.services}
+    return {service.name: EgressLink(entry.name, service) for entry in entries for service in entry.services}
 
 
-def find_egress_link(state: State, service: str) -> Link | None:
+def find_egress_link(state: State, service: str) -> EgressLink | None:
     """Returns the service's link to an egress gateway, if any. A service with sidecars never has one, so that
     a terminating-gateway entry cannot bypass those sidecars."""
     links = _all_links(state)
@@ -116,7 +118,7 @@ def has_healthy_endpoint(state: State, service: str, subset: str) -> bool:
     return any(endpoint.healthy for endpoint in external_endpoints(state, service, subset))
 
 
-def replicas_of(state: State, link: Link) -> list[ServiceEntry]:
+def replicas_of(state: State, link: EgressLink) -> list[ServiceEntry]:
     return [
         row for row in read_service_nodes(state, link.gateway).rows if row.service.kind == TERMINATING_GATEWAY
     ]

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from weft.kernel.durations import format_duration
-from weft.protocol.findings import Doubt, Finding, Kind
+from weft.protocol.findings import Doubt, Kind, RolloutFinding
 
 from ...config_entries.canary import PAUSED, ServiceCanary
 from ...measurements.calls import FAILED, WAITING
@@ -36,7 +36,7 @@ class Action(Enum):
 class Decision:
     act: Action
     reason: str
-    findings: tuple[Finding, ...] = ()
+    findings: tuple[RolloutFinding, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +94,7 @@ def _decide_first_step(canary: ServiceCanary, observed: Observation) -> Decision
 
 
 def _roll_back_at_once(
-    canary: ServiceCanary, observed: Observation, findings: tuple[Finding, ...]
+    canary: ServiceCanary, observed: Observation, findings: tuple[RolloutFinding, ...]
 ) -> Decision | None:
     step = observed.step
     if observed.met:
@@ -103,13 +103,15 @@ def _roll_back_at_once(
         lost = step.new.count(WAITING).bad + step.recent_new.count(FAILED).bad
         if lost >= BAD_CALLS_MIN:
             reason = f"{canary.candidate} has no healthy instance, and {lost} calls have failed or wait"
-            return Decision(Action.ROLL_BACK, reason, (Finding(Kind.FAILED, lost, lost),))
+            return Decision(Action.ROLL_BACK, reason, (RolloutFinding(Kind.FAILED, lost, lost),))
     if findings and not findings[0].doubt:
         return Decision(Action.ROLL_BACK, _describe(step, findings[0]), findings[:1])
     return None
 
 
-def _wait(canary: ServiceCanary, observed: Observation, doubts: tuple[Finding, ...]) -> Decision | None:
+def _wait(
+    canary: ServiceCanary, observed: Observation, doubts: tuple[RolloutFinding, ...]
+) -> Decision | None:
     """Returns the decision if something speaks against the new version, or is not known."""
     step = observed.step
     if doubt := next(iter(doubts), None) or step.undelivered():
@@ -125,7 +127,9 @@ def _wait(canary: ServiceCanary, observed: Observation, doubts: tuple[Finding, .
     return None
 
 
-def _pass_step(canary: ServiceCanary, observed: Observation, unproven: tuple[Finding, ...]) -> Decision:
+def _pass_step(
+    canary: ServiceCanary, observed: Observation, unproven: tuple[RolloutFinding, ...]
+) -> Decision:
     """Passes the step if its time has come. The `unproven` findings cannot keep it from that for ever."""
     step = observed.step
     count = step.new.count(FAILED)
@@ -148,10 +152,10 @@ def _pass_step(canary: ServiceCanary, observed: Observation, unproven: tuple[Fin
     if not step.baseline and not canary.no_compare:
         reason += "; the old version had no calls to compare with"
     act = Action.FINISH if canary.state.step == len(canary.steps) else Action.ADVANCE
-    return Decision(act, reason, (Finding(Kind.NO_WORSE, count.bad, calls, edges=1), *unproven[:1]))
+    return Decision(act, reason, (RolloutFinding(Kind.NO_WORSE, count.bad, calls, edges=1), *unproven[:1]))
 
 
-def _describe(step: StepStats, finding: Finding) -> str:
+def _describe(step: StepStats, finding: RolloutFinding) -> str:
     text = describe(finding, "for the old version")
     limit = next((measure.limit for measure in step.measures if measure.kind == finding.kind), None)
     if limit is not None and not finding.operation:
@@ -222,7 +226,7 @@ def _has_timed_out(canary: ServiceCanary, observed: Observation, *, is_urgent: b
 
 
 def _hold_or_roll_back(
-    canary: ServiceCanary, observed: Observation, why: str, *findings: Finding, is_urgent: bool = False
+    canary: ServiceCanary, observed: Observation, why: str, *findings: RolloutFinding, is_urgent: bool = False
 ) -> Decision:
     if _has_timed_out(canary, observed, is_urgent=is_urgent):
         reason = f"{why}, and the new version did not pass within {_format_seconds(observed.waited_s)}"

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
 
 import structlog
 
-from weft.protocol.findings import Finding, Kind
+from weft.protocol.findings import Kind, RolloutFinding
 
 from ...catalog.cross_table.canaries import SPLITTER, splitter_index, store_canary
 from ...catalog.cross_table.entry_sets import Write
@@ -26,15 +26,15 @@ from .transition import Setting, Transition, apply_decision, halt_canary, note_r
 
 log = structlog.get_logger(__name__)
 
-Commit = Callable[[State, str, Transition, Sequence[Finding]], Awaitable[None]]
+Commit = Callable[[State, str, Transition, Sequence[RolloutFinding]], Awaitable[None]]
 """Writes a transition, with the grounds of its event. It gets the action's name for the audit log."""
 
 
-def last_findings(canary: ServiceCanary) -> tuple[Finding, ...]:
+def last_findings(canary: ServiceCanary) -> tuple[RolloutFinding, ...]:
     return tuple(stored.finding for event in canary.state.history[-1:] for stored in event.findings)
 
 
-def recent_findings(canary: ServiceCanary, now_ms: int) -> tuple[Finding, ...]:
+def recent_findings(canary: ServiceCanary, now_ms: int) -> tuple[RolloutFinding, ...]:
     """Returns the findings of the canary's automatic rollback, if that is its last event, and recent."""
     findings = last_findings(canary)
     if not findings or findings[-1].kind != Kind.TAKEN_BACK:
@@ -97,16 +97,16 @@ class Rollback:
         states = (plan.after, state) if is_taken else (state, plan.after)
         return await compute_in_slices(find_move(*states, plan.writes, self.service))
 
-    async def hold(self, why: Finding, move: Move, callers: Collection[str]) -> bool:
+    async def hold(self, why: RolloutFinding, move: Move, callers: Collection[str]) -> bool:
         reason = f"not rolled back, as {NO_DESTINATION}; {UNLESS_IT_RETURNS}, {A_PERSON_MUST_DECIDE}"
         await self._stay(reason, why)
         return True
 
-    async def take(self, before: Finding) -> bool:
+    async def take(self, before: RolloutFinding) -> bool:
         await self._write("roll_back", self._rolled_back(), before)
         return True
 
-    async def reverse(self, why: Finding, move: Move, callers: Collection[str]) -> bool:
+    async def reverse(self, why: RolloutFinding, move: Move, callers: Collection[str]) -> bool:
         state = self._writer.view()
         if self._canary.version and not any(place.can_serve(state) for place in move.destinations):
             return True  # the rejected version takes the calls already, as the last resort
@@ -114,7 +114,7 @@ class Rollback:
         await self._stay(reason, why)
         return True
 
-    async def give_up(self, why: Finding) -> None:
+    async def give_up(self, why: RolloutFinding) -> None:
         reason = f"{A_PERSON_MUST_DECIDE}: {worse_at(why)}, and the new version cannot serve"
         noted = note_rollback(self._canary, f"{reason}; {self._decision.reason}", self._writer.now_ms())
         await self._get_stuck(noted, why)
@@ -127,15 +127,15 @@ class Rollback:
     def _halted(self, reason: str) -> Transition:
         return halt_canary(self._canary, reason, self._writer.now_ms(), self._setting)
 
-    async def _stay(self, reason: str, why: Finding) -> None:
+    async def _stay(self, reason: str, why: RolloutFinding) -> None:
         if rest := 100 - self._canary.weight:
             reason += f"; {rest:g} % of the calls still go to the old version, and may fail"
         await self._get_stuck(self._halted(f"{reason}; {self._decision.reason}"), why)
 
-    async def _get_stuck(self, move: Transition, why: Finding) -> None:
+    async def _get_stuck(self, move: Transition, why: RolloutFinding) -> None:
         await self._write("halt", move, why)
         log.error("canary is stuck", service=self.service, error=move.canary.state.history[-1].reason)
 
-    async def _write(self, action: str, move: Transition, finding: Finding) -> None:
+    async def _write(self, action: str, move: Transition, finding: RolloutFinding) -> None:
         await self._commit(self._writer.view(), action, move, (*self._decision.findings, finding))
         self._event = _last_event(move.canary)

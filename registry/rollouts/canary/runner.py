@@ -17,7 +17,7 @@ import structlog
 from weft.kernel.errors import WeftError
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.mesh.v1.mesh_pb2 import Endpoint
-from weft.protocol.findings import Finding
+from weft.protocol.findings import RolloutFinding
 
 from ...audit.event import Event, Outcome
 from ...audit.log import Audit
@@ -173,13 +173,15 @@ class Canaries:
                 reports[witness] = reports[witness].plus(Calls.from_tally(tally))
         return Sample(reports, _trust_level(state, old, is_up=True))
 
-    def _recent_rollbacks(self) -> Iterator[tuple[Rollback, Finding]]:
+    def _recent_rollbacks(self) -> Iterator[tuple[Rollback, RolloutFinding]]:
         for _, canary in all_canaries(self._log.view()):
             if found := recent_findings(canary, self._writer.now_ms()):
                 decision = Decision(Action.ROLL_BACK, canary.state.history[-1].reason, found[:-1])
                 yield Rollback(canary, decision, self._writer, self._commit), found[-1]
 
-    async def _commit(self, state: State, action: str, move: Transition, findings: Sequence[Finding]) -> None:
+    async def _commit(
+        self, state: State, action: str, move: Transition, findings: Sequence[RolloutFinding]
+    ) -> None:
         """Fails if the canary or its splitter is no longer as in `state`."""
         row = state[CONFIG_ENTRIES].get((ServiceCanary.KIND, move.canary.name))
         assert row and isinstance(row.entry, ServiceCanary)

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from weft.protocol.automatic_steps import STUCK
-from weft.protocol.findings import Finding
+from weft.protocol.findings import RolloutFinding
 
 from ...catalog.cross_table.canaries import splitter_and_resolver
 from ...catalog.state import State
@@ -135,7 +135,7 @@ def note_rollback(canary: ServiceCanary, reason: str, now_ms: int) -> Transition
     return Transition(_end_canary(canary, ROLLED_BACK, reason, now_ms))
 
 
-def with_findings(move: Transition, findings: Sequence[Finding]) -> Transition:
+def with_findings(move: Transition, findings: Sequence[RolloutFinding]) -> Transition:
     """Adds the grounds of the event that `move` records."""
     *earlier, event = move.canary.state.history
     event = replace(event, findings=tuple(map(CanaryFinding.of, findings[-FINDINGS_MAX:])))

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
-from weft.protocol.findings import Doubt, Finding
+from weft.protocol.findings import Doubt, RolloutFinding
 
 from ...config_entries.canary import ERROR_PERCENT, ServiceCanary
 from ...measurements.calls import (
@@ -101,7 +101,7 @@ class StepStats:
             self.measures, quantiles, suspicion=suspicion, warm_up=canary.min_requests, is_final=is_final
         )
 
-    def judge_version(self, new: Sample, standard: Standard) -> tuple[Finding, ...]:
+    def judge_version(self, new: Sample, standard: Standard) -> tuple[RolloutFinding, ...]:
         """Also judges the recent failures by themselves, which earlier successes cannot dilute."""
         baseline = self.baseline or Sample({})
         findings = [*judge(new, baseline, standard).findings]
@@ -117,7 +117,7 @@ class StepStats:
             ).findings
         return by_gravity(finding._replace(statuses=self.statuses[""]) for finding in findings)
 
-    def judge_operations(self, standard: Standard) -> Iterator[Finding]:
+    def judge_operations(self, standard: Standard) -> Iterator[RolloutFinding]:
         """Latency counts only at the end of the step, because the first calls of a process are often slow."""
         if self.canary.no_compare or not self._new_operations:
             return
@@ -146,7 +146,7 @@ class StepStats:
         spans = self.past.old_operations, self.old_operations
         return usual_calls(*(span.get(operation, NO_CALLS) for span in spans))
 
-    def undelivered(self) -> Finding | None:
+    def undelivered(self) -> RolloutFinding | None:
         """Finds calls that the version did not get. A fail-over would otherwise hide that it has died."""
         recent = self.recent_new.without_lone_claims()
         sent = recent.count(SENT).by_callers.bad
@@ -154,7 +154,7 @@ class StepStats:
         late = sent * min(0.5, SENT.margin + LATE_S / max(1, recent.span_s))
         if recent.trust is Trust.SEVERAL_CALLERS or surprise_of_count(missing, late) <= LIKELY:
             return None
-        return Finding(SENT.kind, missing, sent, doubt=Doubt.ONE_SIDE)
+        return RolloutFinding(SENT.kind, missing, sent, doubt=Doubt.ONE_SIDE)
 
     def accumulate(self, earlier: Sample | None = None) -> PreviousSteps:
         """`earlier` are the old version's calls from before the canary."""

@@ -21,7 +21,7 @@ from ...replica.writer import Writer
 from ..judge.stop_conditions import (
     NO_DATA_TIMEOUT_S,
     SPAN_S,
-    Finding,
+    ConditionResult,
     callers_view,
     evaluate_condition,
 )
@@ -33,7 +33,7 @@ CLOCK_WENT_BACK = "the clock was set back"  # a reason to end an experiment, whi
 LONG_DELAY_MS = 1000  # an injected delay of at least this length can explain a stalled call
 
 
-def evaluate_stop_conditions(aggregator: Aggregator, row: Experiment) -> list[Finding]:
+def evaluate_stop_conditions(aggregator: Aggregator, row: Experiment) -> list[ConditionResult]:
     conditions = (parse(text, f"StopIf[{at}]") for at, text in enumerate(row.stop_if))
     delay = experiments.decode_fault(row.fault).delay
     longest_ms = max(delay.fixed_ms, delay.mean_ms + delay.deviation_ms, delay.most_ms) if delay else 0
@@ -50,14 +50,14 @@ def evaluate_stop_condition(
     *,
     delays: bool = False,
     trusts_any_caller: bool = False,
-) -> Finding:
+) -> ConditionResult:
     """Evaluates a condition. It applies to `service` unless it names another service.
 
     If the last SPAN_S have too few calls, the last QUIET_SPAN_S count.
     """
     watched = condition.watched_service(service)
 
-    def evaluate(span_s: float) -> Finding:
+    def evaluate(span_s: float) -> ConditionResult:
         edges = aggregator.calls_to({watched}, span_s)
         callers = callers_view(edges, trusts_any_caller=trusts_any_caller)
         instances = aggregator.instance_tallies(watched, span_s)
@@ -75,7 +75,7 @@ def evaluate_stop_condition(
     return longer if longer.is_known else recent
 
 
-def sees_too_few_calls(aggregator: Aggregator, finding: Finding) -> bool:
+def sees_too_few_calls(aggregator: Aggregator, finding: ConditionResult) -> bool:
     """Whether the watched service has too few calls for the condition ever to be met.
 
     Injected failures count here: a fault that answers every call leaves nothing to protect.
@@ -116,7 +116,7 @@ class Experiments:
         )
         return next(filter(None, reasons), "")
 
-    def _no_data_reason(self, row: Experiment, finding: Finding) -> str:
+    def _no_data_reason(self, row: Experiment, finding: ConditionResult) -> str:
         """Returns why the experiment must end for lack of measurements, or "" if it continues."""
         key = row.indexes.create, finding.condition
         sight = self._aggregator.coverage(finding.service, SPAN_S)

@@ -11,7 +11,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from weft.protocol.automatic_steps import REQUESTS_MIN
-from weft.protocol.findings import Doubt, Finding, Kind
+from weft.protocol.findings import Doubt, Kind, RolloutFinding
 from weft.telemetry.histogram import FINE_BOUNDS_S
 
 from ...measurements.calls import (
@@ -55,7 +55,7 @@ class Result(Enum):
 
 class Verdict(NamedTuple):
     result: Result
-    findings: tuple[Finding, ...] = ()  # the gravest first
+    findings: tuple[RolloutFinding, ...] = ()  # the gravest first
 
 
 class Standard(NamedTuple):
@@ -92,7 +92,7 @@ def is_suspect(operation: Calls, standard: Standard) -> bool:
     return bad >= max(BAD_CALLS_MIN, operation.ended * WIDE_MARGIN) or bool(standard.quantiles)
 
 
-def judge_operation(new: Calls, old: Calls, whole: Sample, standard: Standard) -> Finding | None:
+def judge_operation(new: Calls, old: Calls, whole: Sample, standard: Standard) -> RolloutFinding | None:
     """Judges one method, route or path of the `whole` sample. A fixed limit only widens its margin."""
     measures = [HUNG._replace(usual=old.waiting)]
     for measure in standard.measures:
@@ -105,11 +105,11 @@ def judge_operation(new: Calls, old: Calls, whole: Sample, standard: Standard) -
     return None
 
 
-def by_gravity(findings: Iterable[Finding]) -> tuple[Finding, ...]:
+def by_gravity(findings: Iterable[RolloutFinding]) -> tuple[RolloutFinding, ...]:
     return tuple(sorted(findings, key=gravity))
 
 
-def gravity(finding: Finding) -> tuple[int, bool]:
+def gravity(finding: RolloutFinding) -> tuple[int, bool]:
     """A method or a path says more than the route that leads to it, or than all calls together."""
     return Doubt.rank(finding.doubt), not finding.operation.startswith((METHOD, PATH))
 
@@ -121,7 +121,7 @@ def usual_calls(earlier: Calls, latest: Calls) -> Calls:
     return latest if has_begun else earlier.plus(latest)
 
 
-def _examine(new: Sample, old: Sample, measure: Measure, standard: Standard) -> Finding | None:
+def _examine(new: Sample, old: Sample, measure: Measure, standard: Standard) -> RolloutFinding | None:
     if measure.kind is Kind.MISSING:
         return _examine_successes(new, old, measure, standard)
     if measure.kind in (Kind.WAITING, Kind.OPEN):
@@ -140,7 +140,7 @@ def _quantiles(old: Sample, standard: Standard) -> Iterator[tuple[float, float]]
 
 def _examine_latency(
     new: Sample, old: Sample, quantile: float, old_s: float, standard: Standard
-) -> Finding | None:
+) -> RolloutFinding | None:
     """A quantile has moved if more calls exceed the slowed value than exceeded the old one."""
     measure = SLOW._replace(slow_above_s=standard.slowdown.above_s(old_s))
     bucket_end_s = FINE_BOUNDS_S[bisect_left(FINE_BOUNDS_S, old_s, hi=len(FINE_BOUNDS_S) - 1)]
@@ -152,7 +152,7 @@ def _examine_latency(
 
 def _examine_share(
     new: Count, old: Count, alike: Share, measure: Measure, standard: Standard
-) -> Finding | None:
+) -> RolloutFinding | None:
     """`alike` are the old calls that were as bad as the new ones. Each side is compared with itself."""
     if not (new.by_callers.bad or new.by_called.bad):
         return None
@@ -206,7 +206,7 @@ def _is_over_limit(share: Share, measure: Measure, standard: Standard) -> bool:
     return standard.is_final and measure.limit is not None and share.value > measure.limit
 
 
-def _examine_unended(new: Count, measure: Measure, standard: Standard) -> Finding | None:
+def _examine_unended(new: Count, measure: Measure, standard: Standard) -> RolloutFinding | None:
     """Long polls and streams stay open on purpose, so only hung calls prove anything."""
     limit = max(measure.margin, measure.usual * USUAL_WAIT_FACTOR)
     reported = max(new.by_callers.bad, new.by_called.bad)
@@ -216,10 +216,12 @@ def _examine_unended(new: Count, measure: Measure, standard: Standard) -> Findin
     doubt = Doubt.CHANCE
     if measure.field == HUNG.field and surprise > standard.proof:
         doubt = Doubt.NONE if surprise_of_count(new.bad, limit) > standard.proof else Doubt.ONE_SIDE
-    return Finding(measure.kind, reported, old_bad=round(measure.usual), doubt=doubt)
+    return RolloutFinding(measure.kind, reported, old_bad=round(measure.usual), doubt=doubt)
 
 
-def _examine_successes(new: Sample, old: Sample, measure: Measure, standard: Standard) -> Finding | None:
+def _examine_successes(
+    new: Sample, old: Sample, measure: Measure, standard: Standard
+) -> RolloutFinding | None:
     """A total outage reports no failures. But it looks just like a caller that has stopped."""
     after, before = (sample.by_callers.successes for sample in (new, old))
     per_minute = round(after / new.span_s * 60)
@@ -228,9 +230,9 @@ def _examine_successes(new: Sample, old: Sample, measure: Measure, standard: Sta
     # The promise to undo an outage within 15 s leaves no time for certainty.
     if is_within_margin or surprise_of_loss(after, new.span_s, before, old.span_s) <= standard.proof / 2:
         return None
-    return Finding(measure.kind, 0, per_minute, old_calls=old_per_minute, doubt=Doubt.TRAFFIC)
+    return RolloutFinding(measure.kind, 0, per_minute, old_calls=old_per_minute, doubt=Doubt.TRAFFIC)
 
 
-def _finding(measure: Measure, new: Share, old: Share, doubt: Doubt) -> Finding:
+def _finding(measure: Measure, new: Share, old: Share, doubt: Doubt) -> RolloutFinding:
     before = old if measure.limit is None else Share()
-    return Finding(measure.kind, *new, *before, doubt, slow_above_us=round(measure.slow_above_s * 1e6))
+    return RolloutFinding(measure.kind, *new, *before, doubt, slow_above_us=round(measure.slow_above_s * 1e6))

@@ -7,7 +7,7 @@ from weft.kernel.durations import format_duration
 from weft.kernel.grpc_status import FAILED, STATUSES
 from weft.kernel.outcomes import NO_GRPC_STATUS
 from weft.protocol.automatic_steps import REQUESTS_MIN
-from weft.protocol.findings import Doubt, Finding, Kind
+from weft.protocol.findings import Doubt, Kind, RolloutFinding
 
 from ...measurements.tally import status_bit
 
@@ -26,7 +26,7 @@ _DOUBTS: dict[str, str] = {
 }
 
 
-def describe_all(findings: Sequence[Finding], *, is_undone: bool) -> str:
+def describe_all(findings: Sequence[RolloutFinding], *, is_undone: bool) -> str:
     """Findings in a row with the same doubt state it once."""
     runs = groupby(findings, key=lambda finding: finding.doubt)
     parts = ["; ".join(map(describe, run)) + _DOUBTS.get(doubt, _DOUBTS[Doubt.CHANCE]) for doubt, run in runs]
@@ -35,13 +35,13 @@ def describe_all(findings: Sequence[Finding], *, is_undone: bool) -> str:
     return "; ".join(parts)
 
 
-def describe(finding: Finding, before: str = BEFORE) -> str:
+def describe(finding: RolloutFinding, before: str = BEFORE) -> str:
     """`before` names the old calls at the end of a comparison."""
     text = _describe(finding, before)
     return f"{finding.operation}: {text}" if finding.operation and finding.kind != Kind.DENIED else text
 
 
-def _describe(finding: Finding, before: str) -> str:
+def _describe(finding: RolloutFinding, before: str) -> str:
     kind, bad, calls, old_bad, old_calls, *_ = finding
     edges = f"{finding.edges:,} edge{'' if finding.edges == 1 else 's'}"
     match kind:
@@ -89,7 +89,7 @@ def _describe(finding: Finding, before: str) -> str:
     return kind
 
 
-def _describe_shares(finding: Finding, before: str) -> str:
+def _describe_shares(finding: RolloutFinding, before: str) -> str:
     words = bad_call_words(finding)
     if finding.operation:
         old = f"{finding.old_bad:,} of {finding.old_calls:,}" if finding.old_calls else "no calls"
@@ -102,7 +102,7 @@ def _describe_shares(finding: Finding, before: str) -> str:
     return f"{finding.bad:,} of {finding.calls:,} calls {words}, against {most}{old}{where} {before}"
 
 
-def bad_call_words(finding: Finding) -> str:
+def bad_call_words(finding: RolloutFinding) -> str:
     """Says what happened to the bad calls, such as "failed with INTERNAL"."""
     codes = [code for code in range(len(STATUSES)) if finding.statuses & status_bit(code)]
     if finding.kind == Kind.SLOW:
@@ -122,7 +122,7 @@ def bad_call_words(finding: Finding) -> str:
     return f"got {' or '.join(names)}"
 
 
-def _cause_of_loss(finding: Finding) -> str:
+def _cause_of_loss(finding: RolloutFinding) -> str:
     if finding.bad:
         return ", while more calls failed, or were refused or redirected"
     if finding.kind == Kind.CLOSED:
@@ -130,7 +130,7 @@ def _cause_of_loss(finding: Finding) -> str:
     return ", after their export ended" if finding.kind == Kind.UNEXPORTED else ""
 
 
-def worse_at(finding: Finding) -> str:
+def worse_at(finding: RolloutFinding) -> str:
     """Says how a step has made things worse."""
     after = finding.bad / max(1, finding.calls)
     before = finding.old_bad / max(1, finding.old_calls)

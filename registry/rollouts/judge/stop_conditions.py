@@ -32,7 +32,7 @@ for callers to report."""
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class ConditionResult:
     """An evaluated stop condition. `view` says whose `calls` these are, unless those of all instances."""
 
     condition: Condition
@@ -79,7 +79,7 @@ def evaluate_condition(
     callers: Calls = NO_CALLS,
     *,
     delays: bool = False,
-) -> Finding:
+) -> ConditionResult:
     """Evaluates a stop condition for all instances, without the most successful one, and for the callers.
 
     `service` is the experiment's service. `instances` has one tally for each instance of the watched
@@ -88,10 +88,10 @@ def evaluate_condition(
     watched = condition.watched_service(service)
     own = [_delivered(tally, is_on_purpose=delays and watched == service) for tally in instances]
     requests = sum(tally.ended + tally.stalled for tally in instances)
-    whole = Finding(condition, watched, Calls.total(own), requests)
+    whole = ConditionResult(condition, watched, Calls.total(own), requests)
     others = sorted(own, key=lambda calls: calls.ended - calls.failed)[:-1]
-    rest = Finding(condition, watched, Calls.total(others), requests, WITHOUT_ONE)
-    by_callers = Finding(condition, watched, callers, callers.ended, BY_CALLERS)
+    rest = ConditionResult(condition, watched, Calls.total(others), requests, WITHOUT_ONE)
+    by_callers = ConditionResult(condition, watched, callers, callers.ended, BY_CALLERS)
     # Callers always measure a little more latency, so theirs is shown only when it matters.
     is_higher = condition.metric == ERROR_RATE and by_callers.value > whole.value
     shown = by_callers if is_higher else whole

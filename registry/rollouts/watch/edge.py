@@ -3,7 +3,7 @@
 import math
 from collections.abc import Iterator
 
-from weft.protocol.findings import Doubt, Finding, Kind
+from weft.protocol.findings import Doubt, Kind, RolloutFinding
 
 from ...catalog.tables.change_watches import Baseline, Exposure, Profile
 from ...measurements.calls import ABANDONED, CANCELLED, FAILED, HUNG, REJECTED, Calls
@@ -57,7 +57,7 @@ class WatchedEdge:
         reports = {witness._replace(inbound=False): calls for witness, calls in sample.reports.items()}
         return Sample(reports, Trust.BOTH_SIDES, sample.span_s)
 
-    def judge_calls(self, new: Sample, standard: Standard) -> Iterator[Finding]:
+    def judge_calls(self, new: Sample, standard: Standard) -> Iterator[RolloutFinding]:
         """The baseline may have counted failures for an hour, and all else for a minute."""
         old = self.old
         failed = Calls(max(old.calls, self.profile.was_open), old.failed)
@@ -74,7 +74,7 @@ class WatchedEdge:
 
     def judge_operations(
         self, now_s: float, whole: Sample, earlier: EarlierCalls | None, standard: Standard
-    ) -> Iterator[Finding]:
+    ) -> Iterator[RolloutFinding]:
         """An operation without figures of its own is compared with its whole edge.
 
         The old figures may cover more than the new ones, such as a method's other callers. All of their bad
@@ -110,14 +110,14 @@ class WatchedEdge:
             )
             yield named._replace(doubt=doubt, old_is_edge=not own)
 
-    def judge_abandoned(self, whole: Sample, earlier: Calls, standard: Standard) -> Iterator[Finding]:
+    def judge_abandoned(self, whole: Sample, earlier: Calls, standard: Standard) -> Iterator[RolloutFinding]:
         """Callers give up a stalled response just as they end a stream, so this proves no harm."""
         for finding in judge(whole, Sample.of(earlier), standard._replace(measures=(ABANDONED,))).findings:
             if earlier.ended >= standard.enough and finding.doubt != Doubt.FEW_CALLS:
                 doubt = Doubt.FEW_CALLS if finding.doubt == Doubt.CHANCE else Doubt.CHANCE
                 yield finding._replace(doubt=Doubt.TRAFFIC if self._may_be_outside(finding) else doubt)
 
-    def _may_be_outside(self, finding: Finding) -> bool:
+    def _may_be_outside(self, finding: RolloutFinding) -> bool:
         """Whether a client outside the mesh can have caused these calls."""
         least = Exposure.INDIRECT if finding.kind in (Kind.REJECTED, Kind.ABANDONED) else Exposure.DIRECT
         return self.profile.exposure >= least and self._by_mesh * 2 <= finding.bad

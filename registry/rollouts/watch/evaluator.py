@@ -15,7 +15,7 @@ from typing import NamedTuple
 from weft.kernel.outcomes import OUTSIDE
 from weft.kernel.steps import Steps
 from weft.protocol.automatic_steps import REQUESTS_MIN
-from weft.protocol.findings import Doubt, Finding, Kind
+from weft.protocol.findings import Doubt, Kind, RolloutFinding
 from weft.protocol.peers import split_qualified
 
 from ...catalog.state import State
@@ -62,7 +62,7 @@ class Judgement(NamedTuple):
     """How a watch ends, and why. `pair` is the edge that the findings are about."""
 
     outcome: Outcome
-    findings: tuple[Finding, ...]
+    findings: tuple[RolloutFinding, ...]
     pair: Pair = ("", "")
 
 
@@ -174,7 +174,7 @@ class ChangeEvaluator:
         """Call this about once a second. Returns None while the watch goes on. UNDONE asks for the undo."""
         self._unserved = {}
         for pair, calls in (self._denied[0] | self._denied[1]).most_common(1):
-            denied = Finding(Kind.DENIED, calls, operation=self._denied_method.get(pair, ""))
+            denied = RolloutFinding(Kind.DENIED, calls, operation=self._denied_method.get(pair, ""))
             return Judgement(Outcome.UNDONE, (denied,), pair)
         rates = yield from self._measure_rates(state, now_s)
         worst = self._judge((yield from self._find(state, now_s, rates)))
@@ -187,9 +187,9 @@ class ChangeEvaluator:
         if worst and worst.outcome != Outcome.UNJUDGED:
             return worst
         if lacks_baseline(self.watch):
-            return Judgement(Outcome.IN_DOUBT, (Finding(Kind.NO_BASELINE),))
+            return Judgement(Outcome.IN_DOUBT, (RolloutFinding(Kind.NO_BASELINE),))
         if self.has_losses:
-            return Judgement(Outcome.IN_DOUBT, (Finding(Kind.REPORTS_LOST),))
+            return Judgement(Outcome.IN_DOUBT, (RolloutFinding(Kind.REPORTS_LOST),))
         summary = yield from self._summarise(state, now_s)
         return worst if worst and summary.outcome != Outcome.IN_DOUBT else summary
 
@@ -211,7 +211,7 @@ class ChangeEvaluator:
             yield
         return rates
 
-    def _find(self, state: State, now_s: float, rates: Rates) -> Steps[list[tuple[Pair, Finding]]]:
+    def _find(self, state: State, now_s: float, rates: Rates) -> Steps[list[tuple[Pair, RolloutFinding]]]:
         if self._operations:
             yield from self._operations.load(state)
         found = list(self._find_losses(rates, now_s))
@@ -233,7 +233,7 @@ class ChangeEvaluator:
             yield
         return list(_corroborate(found))
 
-    def _find_losses(self, rates: Rates, now_s: float) -> Iterator[tuple[Pair, Finding]]:
+    def _find_losses(self, rates: Rates, now_s: float) -> Iterator[tuple[Pair, RolloutFinding]]:
         by_proxy = defaultdict[tuple[str, int], list[Rate]](list)  # that takes the calls first, and by window
         for (source, destination), own in rates.items():
             for at, rate in enumerate(own):
@@ -245,7 +245,7 @@ class ChangeEvaluator:
                     # The missing successes may be in the missing reports.
                     yield pair, loss._replace(doubt=Doubt.FEW_CALLS) if self.has_losses else loss
 
-    def _judge(self, found: list[tuple[Pair, Finding]]) -> Judgement | None:
+    def _judge(self, found: list[tuple[Pair, RolloutFinding]]) -> Judgement | None:
         if not found:
             return None
         pair, worst = min(found, key=lambda item: gravity(item[1]))
@@ -275,12 +275,12 @@ class ChangeEvaluator:
             yield
         lacks_successes = most_successes < REQUESTS_MIN and (quiet or judged or self._was_used(state))
         if lacks_successes and self.watch.undoes_doubt and not self.watch.blind:
-            return Judgement(Outcome.IN_DOUBT, (Finding(Kind.TOO_LITTLE_TRAFFIC),))
+            return Judgement(Outcome.IN_DOUBT, (RolloutFinding(Kind.TOO_LITTLE_TRAFFIC),))
         if not judged:
-            return Judgement(Outcome.UNJUDGED, (Finding(Kind.TOO_LITTLE_TRAFFIC),))
-        findings = [Finding(Kind.NO_WORSE, calls=sum(judged), edges=len(judged))]
+            return Judgement(Outcome.UNJUDGED, (RolloutFinding(Kind.TOO_LITTLE_TRAFFIC),))
+        findings = [RolloutFinding(Kind.NO_WORSE, calls=sum(judged), edges=len(judged))]
         if quiet:
-            findings.append(Finding(Kind.QUIET, edges=quiet))
+            findings.append(RolloutFinding(Kind.QUIET, edges=quiet))
         return Judgement(Outcome.UNJUDGED if self.watch.blind else Outcome.GOOD, tuple(findings))
 
     def _was_used(self, state: State) -> bool:
@@ -302,7 +302,7 @@ def _trust_level(state: State, pair: Pair) -> Trust:
     return Trust.BOTH_SIDES if can_confirm else Trust.SEVERAL_CALLERS
 
 
-def _corroborate(found: list[tuple[Pair, Finding]]) -> Iterator[tuple[Pair, Finding]]:
+def _corroborate(found: list[tuple[Pair, RolloutFinding]]) -> Iterator[tuple[Pair, RolloutFinding]]:
     """Two calling services that report the same harm at one destination confirm each other."""
     alleged = {(pair, finding.kind) for pair, finding in found if finding.doubt == Doubt.ONE_SIDE}
     callers = Counter((destination, kind) for (_, destination), kind in alleged)

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from weft.kernel.outcomes import OUTSIDE
-from weft.protocol.findings import Doubt, Finding, Kind
+from weft.protocol.findings import Doubt, Kind, RolloutFinding
 from weft.protocol.peers import split_qualified
 
 from ...catalog.tables.change_watches import Baseline, Exposure, Profile
@@ -69,7 +69,7 @@ def successes(calls: Calls, profile: Profile) -> int:
 
 def find_losses(
     rates: Sequence[Rate], watched_s: float, *, is_recent: bool
-) -> Iterator[tuple[Pair, Finding]]:
+) -> Iterator[tuple[Pair, RolloutFinding]]:
     """Slow callers often pause for as long as the recent window, so their silence there says nothing."""
     refused = sum(rate.extra_bad for rate in rates if rate.old.source == OUTSIDE)
     all_extra = sum(rate.extra_bad for rate in rates)
@@ -89,10 +89,12 @@ def find_losses(
             hidden = 3 * math.sqrt(max(0, variance[is_shifted] - rate.variance * is_shifted))
             yield pair, _weigh(rate, verdict.findings[0], extra_bad, hidden, is_early=watched_s <= RECENT_S)
         elif not (good or is_recent) and rate.expected > LIKELY:  # chance would hardly give no call at all
-            yield pair, Finding(Kind.MISSING, old_calls=rate.old.per_minute, doubt=Doubt.FEW_CALLS)
+            yield pair, RolloutFinding(Kind.MISSING, old_calls=rate.old.per_minute, doubt=Doubt.FEW_CALLS)
 
 
-def _weigh(rate: Rate, loss: Finding, extra_bad: float, hidden: float, *, is_early: bool) -> Finding:
+def _weigh(
+    rate: Rate, loss: RolloutFinding, extra_bad: float, hidden: float, *, is_early: bool
+) -> RolloutFinding:
     """So many calls as are `hidden` may have moved to other edges unseen. Later, users come and go."""
     old = rate.old
     missing = rate.expected - rate.good

@@ -17,7 +17,7 @@ from weft.kernel.errors import WeftError
 from weft.pb.catalog.v1.change_pb2 import EndWatch
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.protocol.automatic_steps import LEADER
-from weft.protocol.findings import Finding, Kind, grounds
+from weft.protocol.findings import Kind, RolloutFinding, grounds
 
 from ...audit import event
 from ...audit.log import Audit
@@ -182,10 +182,10 @@ class Watches:
         source, destination = verdict.pair
         reports = self._aggregator.calls_to({destination}, min(SPAN_S, self._aggregator.now() - since_s))
         injected = sum(tally.injected for edge, tally in reports.items() if edge.source == source)
-        note = [Finding(Kind.INJECTED, injected)] if injected else []
+        note = [RolloutFinding(Kind.INJECTED, injected)] if injected else []
         return verdict._replace(findings=(*verdict.findings, *note))
 
-    def _recent_undos(self) -> Iterator[tuple[Undo, Finding]]:
+    def _recent_undos(self) -> Iterator[tuple[Undo, RolloutFinding]]:
         state = self._writer.view()
         since_ms = self._writer.now_ms() - RECENT_S * 1000
         for number in range(state[HISTORY_HEAD].last, 0, -1):

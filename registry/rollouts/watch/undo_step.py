@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
 
-from weft.protocol.findings import Finding
+from weft.protocol.findings import RolloutFinding
 
 from ...catalog.state import State
 from ...catalog.tables.change_watches import Outcome
@@ -69,7 +69,7 @@ class Undo:
         states = (plan.after, plan.before) if self._taken_as else (plan.before, plan.after)
         return await compute_in_slices(find_move(*states, plan.writes, self.service))
 
-    async def hold(self, why: Finding, move: Move, callers: Collection[str]) -> bool:
+    async def hold(self, why: RolloutFinding, move: Move, callers: Collection[str]) -> bool:
         """Undoes all but the routing, and the intentions without which its callers would be denied."""
         plan = await self._plan()
         routing = plan and await compute_in_slices(put_back_plan(plan.after, plan.edits, self._default_allow))
@@ -83,7 +83,7 @@ class Undo:
         self._last = written or self._last
         return True
 
-    async def take(self, before: Finding) -> bool:
+    async def take(self, before: RolloutFinding) -> bool:
         """The verdict is STUCK if an entry has to stay. The other entries still go back where they can."""
         plan = await self._plan()
         if plan is None:
@@ -95,7 +95,7 @@ class Undo:
         self._last = self._taken_as
         return True
 
-    async def reverse(self, why: Finding, move: Move, callers: Collection[str]) -> bool:
+    async def reverse(self, why: RolloutFinding, move: Move, callers: Collection[str]) -> bool:
         state = self._view()
         if move.locks_out(state, callers, self._default_allow):
             return False
@@ -104,9 +104,9 @@ class Undo:
             await self._end(Outcome.STUCK, why, plan, self._taken_as)
         return plan is not None
 
-    async def give_up(self, why: Finding) -> None:
+    async def give_up(self, why: RolloutFinding) -> None:
         await self._end(Outcome.STUCK, why, None, 0)
 
-    async def _end(self, outcome: Outcome, why: Finding, plan: Plan | None, undoes: int) -> int:
+    async def _end(self, outcome: Outcome, why: RolloutFinding, plan: Plan | None, undoes: int) -> int:
         verdict = self._verdict._replace(outcome=outcome, findings=(*self._verdict.findings, why))
         return await self._record(verdict, plan, undoes)

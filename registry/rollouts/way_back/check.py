@@ -7,7 +7,7 @@ could as well send calls that fail. But it takes lost successes too, so added ba
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from weft.protocol.findings import Finding, Kind
+from weft.protocol.findings import Kind, RolloutFinding
 
 from ...measurements.calls import FAILED, Calls
 from ...measurements.sample import Sample
@@ -31,11 +31,13 @@ class Before(NamedTuple):
     successes_per_minute: int
 
     @property
-    def finding(self) -> Finding:
-        return Finding(Kind.TAKEN_BACK, 0, self.successes_per_minute, self.calls.failed, self.calls.ended)
+    def finding(self) -> RolloutFinding:
+        return RolloutFinding(
+            Kind.TAKEN_BACK, 0, self.successes_per_minute, self.calls.failed, self.calls.ended
+        )
 
     @classmethod
-    def from_finding(cls, finding: Finding) -> Before:
+    def from_finding(cls, finding: RolloutFinding) -> Before:
         return cls(Calls(finding.old_calls, finding.old_bad), finding.calls)
 
 
@@ -79,7 +81,7 @@ class Check:
         self.is_over = False
         self.is_no_worse = not before.calls.successes
 
-    def find_harm(self, reports: Reports, now_s: float) -> Finding | None:
+    def find_harm(self, reports: Reports, now_s: float) -> RolloutFinding | None:
         """Returns the figures once callers have fared worse for LASTING_S. Call it once a second."""
         span_s = now_s - self._worse_since_s
         if span_s <= 0:
@@ -98,7 +100,7 @@ class Check:
         is_worse = _is_worse(after, before) or (cannot_wait and _judge(after, before).findings)
         has_lost_successes = after.successes * 60 / span_s * GROWTH < self._before.successes_per_minute
         if span_s >= LASTING_S and is_worse and has_lost_successes:
-            return Finding(Kind.PUT_BACK, after.failed, after.ended, before.failed, before.ended)
+            return RolloutFinding(Kind.PUT_BACK, after.failed, after.ended, before.failed, before.ended)
         self.is_over = is_last
         return None
 

@@ -12,7 +12,7 @@ from typing import NamedTuple, Protocol
 import structlog
 
 from weft.kernel.errors import WeftError
-from weft.protocol.findings import Finding, Kind
+from weft.protocol.findings import Kind, RolloutFinding
 
 from ...catalog.state import State
 from ...observe.aggregator import Aggregator
@@ -42,16 +42,16 @@ class Step(Protocol):
     async def find_move(self) -> Move:
         """Returns which calls the step moves, or has moved."""
 
-    async def hold(self, why: Finding, move: Move, callers: Collection[str]) -> bool:
+    async def hold(self, why: RolloutFinding, move: Move, callers: Collection[str]) -> bool:
         """Leaves the calls where they are. Returns False instead if that would weaken a guard."""
 
-    async def take(self, before: Finding) -> bool:
+    async def take(self, before: RolloutFinding) -> bool:
         """Returns False if the old entries are no longer valid."""
 
-    async def reverse(self, why: Finding, move: Move, callers: Collection[str]) -> bool:
+    async def reverse(self, why: RolloutFinding, move: Move, callers: Collection[str]) -> bool:
         """Returns the calls to where they were. Returns False instead if that would weaken a guard."""
 
-    async def give_up(self, why: Finding) -> None: ...
+    async def give_up(self, why: RolloutFinding) -> None: ...
 
 
 async def can_serve(state: State, places: Iterable[Destination], proxies: Proxies) -> bool:
@@ -85,7 +85,7 @@ class WayBack:
         view: Callable[[], State],
         aggregator: Aggregator,
         proxies: Proxies,
-        recent: Callable[[], Iterable[tuple[Step, Finding]]],
+        recent: Callable[[], Iterable[tuple[Step, RolloutFinding]]],
     ) -> None:
         self._view = view
         self._aggregator = aggregator
@@ -99,7 +99,7 @@ class WayBack:
         """Takes or holds the step. `since_s` is when the routing that it ends came into force."""
         move = await step.find_move()
         if not await self._can_serve(move.destinations):
-            why = Finding(Kind.NO_DESTINATION)
+            why = RolloutFinding(Kind.NO_DESTINATION)
             if await step.hold(why, move, self._callers(step, move)):
                 self._held[step.key] = _Held(step, move, self._aggregator.now() + RETURN_S)
                 return

@@ -10,7 +10,7 @@ from weft.api_client.client import ApiClient
 from weft_cli.program import run
 from weft_doctor import machine
 from weft_doctor.commands import status
-from weft_doctor.finding import Finding, note, problem
+from weft_doctor.finding import DoctorFinding, note, problem
 from weft_doctor.queries import QueryClient, report_skipped_checks
 
 STATE = "/v1/operator/autopilot/state"
@@ -42,7 +42,7 @@ def set_servers(registry, *rows, tolerance=1):
 
 @pytest.fixture
 def of_doctor(monkeypatch):
-    findings = [Finding("ok", "all is well"), note("the cluster has no backup yet")]
+    findings = [DoctorFinding("ok", "all is well"), note("the cluster has no backup yet")]
     monkeypatch.setattr(status, "diagnose", lambda *_: findings)
     monkeypatch.setattr(machine, "read_machine", lambda: None)
     return findings

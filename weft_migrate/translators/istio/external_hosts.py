@@ -18,7 +18,9 @@ GATEWAY = "terminating-gateway"  # the default name of `weft gateway egress`
 SYSTEM_ROOTS = "/etc/ssl/certs/ca-certificates.crt"
 
 
-class Link(NamedTuple):
+class LinkedHost(NamedTuple):
+    """A host outside the mesh, and the service by which the egress gateway offers it."""
+
     host: str
     service: Service
     settings: Json  # this service's item in the terminating-gateway config entry
@@ -32,7 +34,7 @@ class ExternalHosts:
             resource for resource in mesh.of_kind("ServiceEntry") if not is_mesh_internal(resource)
         ]
         self._by_host: dict[str, Field] = {}
-        self._links: dict[str, dict[int, Link]] = {}  # by host and port
+        self._links: dict[str, dict[int, LinkedHost]] = {}  # by host and port
         for resource in self._entries:
             self._add_service_entry(resource)
 
@@ -50,7 +52,7 @@ class ExternalHosts:
                 self._plan.note(Level.DROPPED, port, text)
         return service
 
-    def links(self, host: str) -> list[Link]:
+    def links(self, host: str) -> list[LinkedHost]:
         return list(self._links.get(host, {}).values())
 
     def service(self, host: str, number: int) -> Service:
@@ -73,11 +75,11 @@ class ExternalHosts:
             service.target_port = port["targetPort"].text()
             service.is_declared = True
             self._mesh.services[name] = service
-            links[number] = Link(host, service, {"Name": name, "DisableAutoHostRewrite": True})
+            links[number] = LinkedHost(host, service, {"Name": name, "DisableAutoHostRewrite": True})
             self._link_to_gateway(links[number], port)
         return links[number].service
 
-    def originate_tls(self, link: Link, tls: Field) -> None:
+    def originate_tls(self, link: LinkedHost, tls: Field) -> None:
         if tls["mode"].choice("DISABLE", "SIMPLE", "MUTUAL", "ISTIO_MUTUAL") == "DISABLE":
             return
         files = {"CertFile": tls["clientCertificate"].text(), "KeyFile": tls["privateKey"].text()}
@@ -121,7 +123,7 @@ class ExternalHosts:
         entry["BindPort"] = EGRESS_PORT
         entry.setdefault("Rules", []).append({"Name": name, "Hosts": hosts, "Ports": ports})
 
-    def _link_to_gateway(self, link: Link, port: Field) -> None:
+    def _link_to_gateway(self, link: LinkedHost, port: Field) -> None:
         plan = self._plan
         service = link.service
         resource = link.service.origin

@@ -11,7 +11,7 @@ from tests.support.control_plane.canary_steps import step_of
 from tests.support.control_plane.mixed_versions import beside_previous_release
 from tests.support.control_plane.registry import running_registry
 from tests.support.real_processes.released import RELEASES
-from weft.protocol.findings import COUNT_MAX, Finding, Kind
+from weft.protocol.findings import COUNT_MAX, Kind, RolloutFinding
 
 RELEASED = [orjson.loads(line) for line in (SAMPLES / "canaries.jsonl").read_bytes().splitlines()]
 """What each release's server answered for a canary that runs, one that failed, and one that was promoted."""
@@ -58,5 +58,5 @@ async def test_canary_that_previous_release_started_is_rolled_back_beside_it(mon
 
 
 def test_forged_counts_still_give_a_valid_finding():
-    stored = CanaryFinding.of(Finding(Kind.FAILED, -1, 2**70, operation="x" * 9999))
+    stored = CanaryFinding.of(RolloutFinding(Kind.FAILED, -1, 2**70, operation="x" * 9999))
     assert (stored.bad, stored.calls, len(stored.operation)) == (0, COUNT_MAX, 512)

@@ -7,7 +7,7 @@ import pytest
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.stop_conditions import parse
 from registry.measurements.tally import Tally
-from registry.rollouts.judge.stop_conditions import Finding, evaluate_condition
+from registry.rollouts.judge.stop_conditions import ConditionResult, evaluate_condition
 from tests.support.control_plane.tallies import latencies
 
 
@@ -36,7 +36,7 @@ def test_invalid_condition_error_shows_expected_syntax(text: str) -> None:
         parse(text, "StopIf[0]")
 
 
-def judged(text: str, *instances: Tally) -> Finding:
+def judged(text: str, *instances: Tally) -> ConditionResult:
     """In an experiment of `orders`."""
     return evaluate_condition(parse(text, ""), "orders", instances)
 
