@@ -1,4 +1,4 @@
-"""Sans-IO. The certificate authority: certificates, the rotation of roots, and the sealing of keys.
+"""The certificate authority: certificates, the rotation of roots, and the sealing of keys. Sans-IO.
 
 Begin with `authority.py`. Time, serial numbers and keys are arguments. Only `provider.py` and
 `operator_key.py` read and write key files.

@@ -1,4 +1,4 @@
-"""Sans-IO. The mesh's certificates: one root per trust domain, one leaf per service instance or agent.
+"""The mesh's certificates: one root per trust domain, one leaf per service instance or agent. Sans-IO.
 
 The profile is SPIFFE's X.509-SVID; sections are cited where a rule comes from it. Serial numbers, keys
 and the time are arguments, so equal arguments give equal content (ECDSA signatures differ).

@@ -1,4 +1,4 @@
-"""Sans-IO. The external forms of roots and chains: descriptions, PEM and serial numbers."""
+"""The external forms of roots and chains: descriptions, PEM and serial numbers. Sans-IO."""
 
 import hashlib
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Sans-IO. Reads the certificates that an external CA hands out."""
+"""Reads the certificates that an external CA hands out. Sans-IO."""
 
 from cryptography import x509
 

@@ -1,4 +1,4 @@
-"""Sans-IO. Orders and checks the chain from the mesh's CA up to an external root (RFC 5280, section 6).
+"""Orders and checks the chain from the mesh's CA up to an external root (RFC 5280, section 6). Sans-IO.
 
 A chain begins with the certificate for the mesh's key, and ends with the root or an intermediate CA. The mesh
 itself trusts none of them, so the checks answer one question: will others who trust that root accept the

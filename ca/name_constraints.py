@@ -1,4 +1,4 @@
-"""Sans-IO. Tests names against the name constraints of a CA (RFC 5280, 4.2.1.10).
+"""Tests names against the name constraints of a CA (RFC 5280, 4.2.1.10). Sans-IO.
 
 The verifier of `cryptography` cannot do this for us: it does not support constraints on URIs.
 """

@@ -1,4 +1,4 @@
-"""Sans-IO. The state machine of root CA rotation: which step comes next, and when.
+"""The state machine of root CA rotation: which step comes next, and when. Sans-IO.
 
     phase       step      due
     EMPTY       INSTALL   at once: there is no root, or its key is not in the catalog yet

@@ -1,4 +1,4 @@
-"""Sans-IO. Encrypts the CA's private key for the log, with a key that only the operator holds.
+"""Encrypts the CA's private key for the log, with a key that only the operator holds. Sans-IO.
 
 The cipher is AES-256-GCM (NIST SP 800-38D). The associated data names the cluster and the root, so a sealed
 key opens only for those two. The log and its snapshots hold the key in no other form.

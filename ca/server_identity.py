@@ -1,4 +1,4 @@
-"""Sans-IO. The servers' own certificates, under a separate root.
+"""The servers' own certificates, under a separate root. Sans-IO.
 
 If servers used the mesh's root, a service could pose as a server, and a server as a service. The servers'
 root names no trust domain, so it can issue no SVID.

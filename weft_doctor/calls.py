@@ -1,4 +1,4 @@
-"""Sans-IO. The findings of `weft doctor` about calls, and about the automatic steps that guard them."""
+"""The findings of `weft doctor` about calls, and about the automatic steps that guard them. Sans-IO."""
 
 from collections.abc import Collection, Iterable, Iterator
 from datetime import datetime, timedelta

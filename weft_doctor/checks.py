@@ -1,4 +1,4 @@
-"""Sans-IO. Turns responses of the HTTP API into the mesh findings of `weft doctor`."""
+"""Turns responses of the HTTP API into the mesh findings of `weft doctor`. Sans-IO."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta

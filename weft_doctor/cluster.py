@@ -1,4 +1,4 @@
-"""Sans-IO. Compares the servers' reports of their cluster, clocks, logs and disks."""
+"""Compares the servers' reports of their cluster, clocks, logs and disks. Sans-IO."""
 
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds tokens that grant too much, and what was obtained with a peer's token that has ended."""
+"""Finds tokens that grant too much, and what was obtained with a peer's token that has ended. Sans-IO."""
 
 from collections.abc import Iterable, Iterator
 from shlex import quote

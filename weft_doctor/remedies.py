@@ -1,4 +1,4 @@
-"""Sans-IO. The commands that `weft doctor` advises. None of them deletes data."""
+"""The commands that `weft doctor` advises. None of them deletes data. Sans-IO."""
 
 from dataclasses import dataclass
 from shlex import quote

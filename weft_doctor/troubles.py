@@ -1,4 +1,4 @@
-"""Sans-IO. Findings on partial failures: hung disks, logs and resolvers, lag, and frozen processes."""
+"""Findings on partial failures: hung disks, logs and resolvers, lag, and frozen processes. Sans-IO."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from shlex import quote

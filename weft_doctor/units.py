@@ -1,4 +1,4 @@
-"""Sans-IO. Checks this machine's units and its agent for `weft doctor`."""
+"""Checks this machine's units and its agent for `weft doctor`. Sans-IO."""
 
 import re
 from collections.abc import Collection, Iterator

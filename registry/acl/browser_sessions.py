@@ -1,4 +1,4 @@
-"""Sans-IO. Sessions of the web UI: a token's secret, sealed so that only servers can open it.
+"""Sessions of the web UI: a token's secret, sealed so that only servers can open it. Sans-IO.
 
 A browser sends cookies to every port of a host, so a session has two halves. The cookie holds the ciphertext.
 The page holds a random key, which is the associated data of AES-GCM. Joined, the halves work as a token until

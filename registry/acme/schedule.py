@@ -1,4 +1,4 @@
-"""Sans-IO. When a certificate is ordered, for which hosts, and how each result changes its row.
+"""When a certificate is ordered, for which hosts, and how each result changes its row. Sans-IO.
 
 An order that fails because of some hosts sets those aside, with a pause of their own. So the other hosts are
 issued and renewed without them.

@@ -1,4 +1,4 @@
-"""Sans-IO. The bootstrap documents of Envoy and of gRPC."""
+"""The bootstrap documents of Envoy and of gRPC. Sans-IO."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

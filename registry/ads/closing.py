@@ -1,4 +1,4 @@
-"""Sans-IO. Closes the public port of an xDS client whose token is no longer valid.
+"""Closes the public port of an xDS client whose token is no longer valid. Sans-IO.
 
 Such a client would keep enforcing outdated intentions. These responses reveal nothing of the mesh, so they
 need no token. A valid token brings the whole configuration back.

@@ -1,4 +1,4 @@
-"""Sans-IO. One ADS stream, state of the world or delta: what the client wants, holds and has refused.
+"""One ADS stream, state of the world or delta: what the client wants, holds and has refused. Sans-IO.
 
 The rules are those of Envoy's document "xDS REST and gRPC protocol".
 Each type has at most one unanswered response. Later changes and subscriptions are folded into the next one.

@@ -1,4 +1,4 @@
-"""Sans-IO. A proxy's leaf and trust bundles as SDS resources."""
+"""A proxy's leaf and trust bundles as SDS resources. Sans-IO."""
 
 from collections.abc import Iterable
 

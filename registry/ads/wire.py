@@ -1,4 +1,4 @@
-"""Sans-IO. Converts between Envoy's discovery messages and the types of `protocol`."""
+"""Converts between Envoy's discovery messages and the types of `protocol`. Sans-IO."""
 
 from typing import NamedTuple
 

@@ -1,4 +1,4 @@
-"""Sans-IO. A batch of events. It is encoded only once, however often the write is retried."""
+"""A batch of events. It is encoded only once, however often the write is retried. Sans-IO."""
 
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""Sans-IO. Encodes and parses the hash-chained lines of an audit log.
+"""Encodes and parses the hash-chained lines of an audit log. Sans-IO.
 
 A line is one JSON object. It begins with its number (`seq`) and the previous line's hash (`prev`). It ends
 with its own hash: SHA-256 over all bytes before `,"hash":`. To change, remove or insert a line, an attacker

@@ -1,4 +1,4 @@
-"""Sans-IO. The events that an audit log records."""
+"""The events that an audit log records. Sans-IO."""
 
 from collections.abc import Mapping
 from enum import StrEnum

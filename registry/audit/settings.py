@@ -1,4 +1,4 @@
-"""Sans-IO. The audit log's settings."""
+"""The audit log's settings. Sans-IO."""
 
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Sans-IO. Extracts the names and ids from a command for the audit log, but never the contents."""
+"""Extracts the names and ids from a command for the audit log, but never the contents. Sans-IO."""
 
 from collections.abc import Iterator
 from functools import cache

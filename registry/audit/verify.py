@@ -1,4 +1,4 @@
-"""Sans-IO. Checks that an audit log's hash chain is intact. Needs no key."""
+"""Checks that an audit log's hash chain is intact. Needs no key. Sans-IO."""
 
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator

@@ -1,4 +1,4 @@
-"""Sans-IO. The secrets that a restore brings back, leaves revoked, or ends."""
+"""The secrets that a restore brings back, leaves revoked, or ends. Sans-IO."""
 
 from collections.abc import Iterator
 from typing import NamedTuple

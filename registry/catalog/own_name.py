@@ -1,4 +1,4 @@
-"""Sans-IO. How a supervisor's sidecar is listed under its own name.
+"""How a supervisor's sidecar is listed under its own name. Sans-IO.
 
 It has its application's tags and metadata, for Connect queries and subsets. But a router or a scraper that
 selects services by them must not find a second service, at a port that takes only mutual TLS.

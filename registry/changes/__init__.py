@@ -1,1 +1,1 @@
-"""Sans-IO. Plans a change of many config entries, and predicts its effect."""
+"""Plans a change of many config entries, and predicts its effect. Sans-IO."""

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds the calls that are still allowed among those that an intention covers, or covered."""
+"""Finds the calls that are still allowed among those that an intention covers, or covered. Sans-IO."""
 
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

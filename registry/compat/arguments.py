@@ -1,4 +1,4 @@
-"""Sans-IO. From Consul's flags and keys to the command line of `weft dev`."""
+"""From Consul's flags and keys to the command line of `weft dev`. Sans-IO."""
 
 import argparse
 import ipaddress

@@ -1,4 +1,4 @@
-"""Sans-IO. The discovery chain of a service: router -> splitter -> resolver, down to targets.
+"""The discovery chain of a service: router -> splitter -> resolver, down to targets. Sans-IO.
 
 Begin with `chain`, which defines the graph. `compile` builds it from config entries.
 """

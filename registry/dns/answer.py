@@ -1,4 +1,4 @@
-"""Sans-IO. Answers one DNS question from one state of the catalog, for one caller.
+"""Answers one DNS question from one state of the catalog, for one caller. Sans-IO.
 
 An answer lists passing and warning instances in random order. As in health/service, the caller sees an
 instance only if it may read both the service and the node. A name without visible records gets NXDOMAIN. A

@@ -1,4 +1,4 @@
-"""Sans-IO. Adds to a DNS answer the addresses of its CNAME and SRV targets.
+"""Adds to a DNS answer the addresses of its CNAME and SRV targets. Sans-IO.
 
 A stub resolver follows no CNAME, so the answer must end in addresses (RFC 1034, 4.3.2). The catalog resolves
 targets in our domains, and a recursor all others. Names here are in wire form.

@@ -1,4 +1,4 @@
-"""Sans-IO. Extra indexes for DNS: case-insensitive names, and names by address.
+"""Extra indexes for DNS: case-insensitive names, and names by address. Sans-IO.
 
 They are rebuilt on demand, at most once in `REINDEX_S`, so a result may be that old. They do not depend on
 the caller, whose rights are checked afterwards.

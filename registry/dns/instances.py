@@ -1,4 +1,4 @@
-"""Sans-IO. Caches each service's instances in the form that DNS answers need.
+"""Caches each service's instances in the form that DNS answers need. Sans-IO.
 
 A cache entry is valid until the service's watch index changes. It also holds the instances that the last
 caller may read. That filtered list is reused only for the same Authorizer object.

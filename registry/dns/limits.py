@@ -1,4 +1,4 @@
-"""Sans-IO. Limits of the DNS server."""
+"""Limits of the DNS server. Sans-IO."""
 
 QUESTION_BYTES_MAX = 4096
 """The largest query. A name has at most 255 bytes, and EDNS options a few hundred. TCP would allow 64 KiB."""

@@ -1,4 +1,4 @@
-"""Sans-IO. Decodes queries, and encodes as many records of a reply as fit (RFC 1035, RFC 6891).
+"""Decodes queries, and encodes as many records of a reply as fit (RFC 1035, RFC 6891). Sans-IO.
 
 dnspython parses all messages except the most common queries. Our records are already in wire form. A
 malformed query gets a bare FORMERR header. An incoming DNS response is ignored, because two servers could

@@ -1,4 +1,4 @@
-"""Sans-IO. Parses the name in a question.
+"""Parses the name in a question. Sans-IO.
 
     [tag.]NAME.service[.DC].DOMAIN      _NAME._TAG[.service][.DC].DOMAIN  (RFC 2782; the tag "tcp" is no tag)
     NAME.connect[.DC].DOMAIN            NAME.query[.DC].DOMAIN

@@ -1,4 +1,4 @@
-"""Sans-IO. Builds resource records in wire form (RFC 1035, 3.2.1).
+"""Builds resource records in wire form (RFC 1035, 3.2.1). Sans-IO.
 
 It avoids dnspython, which creates an object for each name and address. For 1,000 instances, dnspython blocked
 the event loop for 39 ms (SRV: 129 ms). This module takes 4 ms (SRV: 3 ms).

@@ -1,4 +1,4 @@
-"""Sans-IO. Turns an encoded query into an encoded answer, or into a question for the recursors."""
+"""Turns an encoded query into an encoded answer, or into a question for the recursors. Sans-IO."""
 
 from collections.abc import Callable
 from dataclasses import dataclass

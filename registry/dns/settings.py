@@ -1,4 +1,4 @@
-"""Sans-IO. The operator's DNS settings."""
+"""The operator's DNS settings. Sans-IO."""
 
 from dataclasses import dataclass, field
 from typing import NamedTuple

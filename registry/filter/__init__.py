@@ -1,1 +1,1 @@
-"""Sans-IO. Consul's filter expressions. Start with `expression`, which compiles one into a row predicate."""
+"""Consul's filter expressions. Start with `expression`, which compiles one into a row predicate. Sans-IO."""

@@ -1,4 +1,4 @@
-"""Sans-IO. Encrypts the client secret of an OIDC auth method before it enters the Raft log.
+"""Encrypts the client secret of an OIDC auth method before it enters the Raft log. Sans-IO.
 
 The method's configuration holds only a placeholder, so no read can show the secret. The ciphertext is bound
 to the settings that decide who receives the secret.

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds the tokens, sessions and created objects of a person or a token in this cluster.
+"""Finds the tokens, sessions and created objects of a person or a token in this cluster. Sans-IO.
 
 It also finds what remains of a token that has expired or was deleted. A `Maker` row records which token
 created an object.

@@ -1,4 +1,4 @@
-"""Sans-IO. Resolves the tokens of peers. Each has the rights of its shared roles, within our ceiling."""
+"""Resolves the tokens of peers. Each has the rights of its shared roles, within our ceiling. Sans-IO."""
 
 import hmac
 from functools import lru_cache

@@ -1,4 +1,4 @@
-"""Sans-IO. The claims that a login's token keeps, so that a changed binding rule can judge it again.
+"""The claims that a login's token keeps, so that a changed binding rule can judge it again. Sans-IO.
 
 It keeps the claims that its auth method maps, because no rule can read another. They are encrypted under the
 token's secret, which only the operator key reveals. So they need no new seal when that key changes.

@@ -1,4 +1,4 @@
-"""Sans-IO. Explains why the binding rules gave a verified user nothing."""
+"""Explains why the binding rules gave a verified user nothing. Sans-IO."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any

@@ -1,4 +1,4 @@
-"""Sans-IO. Refuses the settings of auth methods and binding rules that have no effect or admit too much.
+"""Refuses the settings of auth methods and binding rules that have no effect or admit too much. Sans-IO.
 
 What the stored row has already stays welcome, so that it can be written again.
 """

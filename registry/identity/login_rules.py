@@ -1,4 +1,4 @@
-"""Sans-IO. Verifies the JSON Web Token of a login, and applies the binding rules to its claims.
+"""Verifies the JSON Web Token of a login, and applies the binding rules to its claims. Sans-IO.
 
 Follows RFC 7519 (claims), RFC 7515 and RFC 8725: only public-key algorithms, each with its own type of key,
 and never "none". The configuration uses the names of Consul's auth method "jwt".

@@ -1,4 +1,4 @@
-"""Sans-IO. The selectors of binding rules, and what they make of a claim that a JWT lacks.
+"""The selectors of binding rules, and what they make of a claim that a JWT lacks. Sans-IO.
 
 A test of a missing claim's value is neither true nor false, like a comparison with NULL in SQL. So no
 negation makes it pass. `NAME in value` and `is empty` test for presence, and are always decided.

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds auth methods that admit too much, and binding rules that match nobody or grant nothing."""
+"""Finds auth methods that admit too much, and binding rules that match nobody or grant nothing. Sans-IO."""
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence

@@ -1,4 +1,4 @@
-"""Sans-IO. The tokens by which a machine acts for one of its programs, and the rights that servers give them.
+"""The tokens by which a machine acts for one of its programs, and the rights that servers give them. Sans-IO.
 
 Only its own machine can check a local secret, or recognise a token that has ended. It then passes the request
 on with a *machine token*: its node and what the program may claim, signed with the secret that the machine

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds the ways to manage the cluster, so that a write does not remove the last one.
+"""Finds the ways to manage the cluster, so that a write does not remove the last one. Sans-IO.
 
 Whoever has acl:write can obtain every other right.
 """

@@ -1,4 +1,4 @@
-"""Sans-IO. The settings of an auth method of the type "oidc", with Consul's names."""
+"""The settings of an auth method of the type "oidc", with Consul's names. Sans-IO."""
 
 import re
 from dataclasses import dataclass

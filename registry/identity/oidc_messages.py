@@ -1,4 +1,4 @@
-"""Sans-IO. Builds the requests of an OpenID Connect client, and validates the provider's responses.
+"""Builds the requests of an OpenID Connect client, and validates the provider's responses. Sans-IO.
 
 Follows OpenID Connect Core 1.0 and Discovery 1.0, RFC 6749 (OAuth), RFC 8628 (devices) and RFC 9207 (`iss`).
 """

@@ -1,4 +1,4 @@
-"""Sans-IO. Encrypts and decrypts the `state` parameter of an OIDC sign-in.
+"""Encrypts and decrypts the `state` parameter of an OIDC sign-in. Sans-IO.
 
 The state holds all that is needed to complete the sign-in, and only servers can decrypt it. Servers store
 nothing when a sign-in begins. So any server can complete it, also after an election, and anonymous callers

@@ -1,4 +1,4 @@
-"""Sans-IO. Resolves a token to its rights, through its policies, roles and identities.
+"""Resolves a token to its rights, through its policies, roles and identities. Sans-IO.
 
 A cached result is valid while the state holds the same token, policy and role objects. They are immutable, so
 a changed policy is a new object. Each call looks up the token first, so no cached right outlives its token.

@@ -1,4 +1,4 @@
-"""Sans-IO. The roots under which the servers issue their own certificates, and their keys.
+"""The roots under which the servers issue their own certificates, and their keys. Sans-IO.
 
 A rotation has three steps: the next root is trusted too, it signs, and the old root is retired.
 """

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds the logins that have more rights than a changed binding rule would give them."""
+"""Finds the logins that have more rights than a changed binding rule would give them. Sans-IO."""
 
 from collections.abc import Collection
 from contextlib import suppress

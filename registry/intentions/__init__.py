@@ -1,1 +1,1 @@
-"""Sans-IO. Intentions decide which service may call which. Start with `match`, then `precedence`."""
+"""Intentions decide which service may call which. Start with `match`, then `precedence`. Sans-IO."""

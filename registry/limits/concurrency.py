@@ -1,4 +1,4 @@
-"""Sans-IO. Limits the number of concurrent connections, calls or blocking queries."""
+"""Limits the number of concurrent connections, calls or blocking queries. Sans-IO."""
 
 from .refusals import Limit
 

@@ -1,4 +1,4 @@
-"""Sans-IO. Errors for requests that exceed a limit.
+"""Errors for requests that exceed a limit. Sans-IO.
 
 LimitError        expected: a later retry may succeed
 ├── RateExceeded    requests a second, of all or of one source

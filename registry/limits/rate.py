@@ -1,4 +1,4 @@
-"""Sans-IO. The registry's rate limits."""
+"""The registry's rate limits. Sans-IO."""
 
 from weft.kernel.token_bucket import Buckets
 

@@ -1,4 +1,4 @@
-"""Sans-IO. Counts how often each limit was exceeded, for metrics and warnings."""
+"""Counts how often each limit was exceeded, for metrics and warnings. Sans-IO."""
 
 from collections import Counter
 from enum import StrEnum

@@ -1,4 +1,4 @@
-"""Sans-IO. Limits one server's request rate, in total and per source address."""
+"""Limits one server's request rate, in total and per source address. Sans-IO."""
 
 from enum import Enum, auto
 

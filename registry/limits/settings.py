@@ -1,4 +1,4 @@
-"""Sans-IO. The registry's fixed limits, and those that an operator can set."""
+"""The registry's fixed limits, and those that an operator can set. Sans-IO."""
 
 from dataclasses import dataclass
 from enum import StrEnum

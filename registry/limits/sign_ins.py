@@ -1,4 +1,4 @@
-"""Sans-IO. Limits the requests that anonymous callers can make one server send to an identity provider.
+"""Limits the requests that anonymous callers can make one server send to an identity provider. Sans-IO.
 
 Callers share an agent or a reverse proxy, and may forge `X-Forwarded-For`. So a request is charged to its
 source, to the last hop that the source reports, and to the hop before that. Each level gets half the rate of

@@ -1,4 +1,4 @@
-"""Sans-IO. Maps a client's address to the key of the per-source limits."""
+"""Maps a client's address to the key of the per-source limits. Sans-IO."""
 
 import ipaddress
 from functools import lru_cache

@@ -1,4 +1,4 @@
-"""Sans-IO. Tells which agents may have a token in their cache, by which they go while they are cut off.
+"""Tells which agents may have a token in their cache, by which they go while they are cut off. Sans-IO.
 
 An agent lists its cache in heartbeats. It may look up a further token at any server, and be cut off before
 its next heartbeat. So each server also remembers the look-ups, and only all servers together can clear it.

@@ -1,4 +1,4 @@
-"""Sans-IO. The leader's view of all agents, built from the servers' reports.
+"""The leader's view of all agents, built from the servers' reports. Sans-IO.
 
 The view exists only in memory. A new leader starts empty, so it gives every agent a grace period to connect
 and be reported. Otherwise each election would mark live nodes as failed.

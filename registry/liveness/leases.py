@@ -1,4 +1,4 @@
-"""Sans-IO. Tracks the agents' leases at one server, and builds the reports to the leader.
+"""Tracks the agents' leases at one server, and builds the reports to the leader. Sans-IO.
 
 An agent has one lease, so a new lease ends the old lease. A report lists only the changes since the last
 report. It implicitly confirms all other leases.

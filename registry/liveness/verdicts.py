@@ -1,4 +1,4 @@
-"""Sans-IO. Decides the leader's verdict on one agent.
+"""Decides the leader's verdict on one agent. Sans-IO.
 
 heard    in the catalog                    verdict
 yes      passing, and was never silent     none

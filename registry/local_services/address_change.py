@@ -1,4 +1,4 @@
-"""Sans-IO. Rewrites a node's registrations when its address changes."""
+"""Rewrites a node's registrations when its address changes. Sans-IO."""
 
 import re
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Sans-IO. The status of an alias check: the worst of another service's or another node's checks."""
+"""The status of an alias check: the worst of another service's or another node's checks. Sans-IO."""
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

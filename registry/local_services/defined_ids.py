@@ -1,4 +1,4 @@
-"""Sans-IO. The ids of the services and checks that were registered from definition files."""
+"""The ids of the services and checks that were registered from definition files. Sans-IO."""
 
 from collections.abc import Iterable, Set
 from typing import Literal, NamedTuple

@@ -1,4 +1,4 @@
-"""Sans-IO. Parses Consul's HCL and JSON files that define services and checks.
+"""Parses Consul's HCL and JSON files that define services and checks. Sans-IO.
 
 Definitions use the same reader and rules as the HTTP API. Other keys of Consul's agent are reported and
 ignored. A key that Consul does not know is refused.

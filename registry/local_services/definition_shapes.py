@@ -1,4 +1,4 @@
-"""Sans-IO. Definitions in files, brought into the shape of the HTTP API's bodies.
+"""Definitions in files, brought into the shape of the HTTP API's bodies. Sans-IO.
 
     service { name = "web"  port = 80  check { ... } }      services = [{...}, {...}]
     check { name = "disk"  ttl = "60s" }                     checks = [{...}]

@@ -1,4 +1,4 @@
-"""Sans-IO. The part of a registration that only a token may change: who the instance is, and where."""
+"""The part of a registration that only a token may change: who the instance is, and where. Sans-IO."""
 
 from dataclasses import replace
 

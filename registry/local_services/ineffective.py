@@ -1,4 +1,4 @@
-"""Sans-IO. Finds the settings of a proxy's registration that would narrow or guard something, but do not."""
+"""Finds the settings of a proxy's registration that would narrow or guard something, but do not. Sans-IO."""
 
 from collections.abc import Iterator
 

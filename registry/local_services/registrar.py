@@ -1,4 +1,4 @@
-"""Sans-IO. Restricts a check to the rights of the caller that registered it."""
+"""Restricts a check to the rights of the caller that registered it. Sans-IO."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace

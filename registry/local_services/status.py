@@ -1,4 +1,4 @@
-"""Sans-IO. Derives a check's status from its probe results, and decides when to write it.
+"""Derives a check's status from its probe results, and decides when to write it. Sans-IO.
 
 Times are seconds on a monotonic clock.
 """

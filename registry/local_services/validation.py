@@ -1,4 +1,4 @@
-"""Sans-IO. Refuses reserved or invalid registrations, whether by agent, catalog, transaction or file.
+"""Refuses reserved or invalid registrations, whether by agent, catalog, transaction or file. Sans-IO.
 
 Servers read each other's version, membership and addresses from their own catalog registrations, so
 only servers may write those. Only new registrations are checked, so stored ones still load.

@@ -1,4 +1,4 @@
-"""Sans-IO. Points a health check of `0.0.0.0:80`, `[::]:80` or `:80` at loopback, as Consul's dialler does.
+"""Points a health check of `0.0.0.0:80`, `[::]:80` or `:80` at loopback, as Consul's dialler does. Sans-IO.
 
 This applies only to the literal target. A name or a redirect that leads to such an address stays forbidden.
 """

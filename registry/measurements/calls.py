@@ -1,4 +1,4 @@
-"""Sans-IO. The one record of calls that is judged, and the measures by which a call is bad."""
+"""The one record of calls that is judged, and the measures by which a call is bad. Sans-IO."""
 
 import math
 from bisect import bisect_left

@@ -1,4 +1,4 @@
-"""Sans-IO. Learns how long the calls of each edge usually take, so that a clear rise can be told.
+"""Learns how long the calls of each edge usually take, so that a clear rise can be told. Sans-IO.
 
 The usual latency is a moving geometric mean of the p99 of 10 s intervals, over about 100 s. An interval that
 is itself slow weighs a tenth as much. So a slowdown does not hide itself at once, and one that lasts becomes

@@ -1,4 +1,4 @@
-"""Sans-IO. Tells since which catalog index a proxy must be current, to enforce today's access rules.
+"""Tells since which catalog index a proxy must be current, to enforce today's access rules. Sans-IO.
 
 The catalog keeps no old rules. So any change of a condition that a caller must meet counts as narrowing.
 """

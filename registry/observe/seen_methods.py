@@ -1,4 +1,4 @@
-"""Sans-IO. Buffers the gRPC methods that sidecars have reported, until they are written to the log."""
+"""Buffers the gRPC methods that sidecars have reported, until they are written to the log. Sans-IO."""
 
 import re
 from collections.abc import Callable, Iterable, Sequence

@@ -1,4 +1,4 @@
-"""Sans-IO. Checks a peer's version, clock and secret.
+"""Checks a peer's version, clock and secret. Sans-IO.
 
 Both clusters also count how often they have connected. A clone of a cluster, such as a restored backup, is
 recognised by its outdated count.

@@ -1,4 +1,4 @@
-"""Sans-IO. The network paths to a peer's servers: direct, or through its or our mesh gateways."""
+"""The network paths to a peer's servers: direct, or through its or our mesh gateways. Sans-IO."""
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""Sans-IO. Errors of peering. All are expected."""
+"""Errors of peering. All are expected. Sans-IO."""
 
 from weft.kernel.errors import Unavailable, UsageError
 from weft.kernel.escape import printable

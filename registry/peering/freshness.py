@@ -1,4 +1,4 @@
-"""Sans-IO. Computes how outdated our imports can be at most.
+"""Computes how outdated our imports can be at most. Sans-IO.
 
 The peer's heartbeat echoes our newest ping, so the peer sent it after that ping. It also reports the age of
 the peer's oldest pending change. Together these give a bound that no network delay can falsify. All times are

@@ -1,4 +1,4 @@
-"""Sans-IO. Validates a peer's updates before they enter the Raft log. The peer may be hostile or newer."""
+"""Validates a peer's updates before they enter the Raft log. The peer may be hostile or newer. Sans-IO."""
 
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds what was written for a deleted peer, and would apply to a new peering of the same name."""
+"""Finds what was written for a deleted peer, and would apply to a new peering of the same name. Sans-IO."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Sans-IO. Computes the updates for one peer: the difference between our exports and its imports.
+"""Computes the updates for one peer: the difference between our exports and its imports. Sans-IO.
 
 Changes are tracked per "subject": one service, the list of services, our trust bundle, our gateways, or all
 shared roles. The queue holds only names, so a slow peer costs no memory and gets only the newest content.

@@ -1,4 +1,4 @@
-"""Sans-IO. Computes which shared roles and tokens a peer lacks.
+"""Computes which shared roles and tokens a peer lacks. Sans-IO.
 
 A change costs what it touches: the tree of tokens is compared with its last version. Only a new stream or
 another set of exported roles makes a full scan, and changes overtake that scan.

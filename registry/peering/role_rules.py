@@ -1,4 +1,4 @@
-"""Sans-IO. Validates the roles and tokens that a peer sends."""
+"""Validates the roles and tokens that a peer sends. Sans-IO."""
 
 from google.protobuf.message import DecodeError
 

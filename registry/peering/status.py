@@ -1,4 +1,4 @@
-"""Sans-IO. Derives a peering's state, and warns about exports and intentions that contradict each other."""
+"""Derives a peering's state, and warns about exports and intentions that contradict each other. Sans-IO."""
 
 from collections.abc import Sequence
 

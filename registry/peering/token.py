@@ -1,4 +1,4 @@
-"""Sans-IO. The peering token: base64 of JSON, with Consul's field names."""
+"""The peering token: base64 of JSON, with Consul's field names. Sans-IO."""
 
 import base64
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds the proxies that a change of the catalog concerns, and keeps their resources current."""
+"""Finds the proxies that a change of the catalog concerns, and keeps their resources current. Sans-IO."""
 
 from collections.abc import Collection, Generator
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""Sans-IO. Separates what changes all the time, endpoints and revocations, from the rest of a configuration.
+"""Separates what changes all the time, endpoints and revocations, from the rest of a configuration. Sans-IO.
 
 A service's watch keys fire at every change of an instance's health. So a proxy depends on facts instead:
 values that are read once for all proxies, and that concern them only if they differ.

@@ -1,4 +1,4 @@
-"""Sans-IO. The order in which proxies get their pushes. Each proxy waits at most once."""
+"""The order in which proxies get their pushes. Each proxy waits at most once. Sans-IO."""
 
 import heapq
 import itertools

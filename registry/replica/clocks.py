@@ -1,4 +1,4 @@
-"""Sans-IO. The cluster's time: this machine's wall clock, corrected by the clocks of the other servers.
+"""The cluster's time: this machine's wall clock, corrected by the clocks of the other servers. Sans-IO.
 
 The other clocks are stored as offsets from our monotonic clock. So a jump of our wall clock shows at the next
 reading, before any write uses it.

@@ -1,4 +1,4 @@
-"""Sans-IO. Decides whether a server accepts a connection from another server."""
+"""Decides whether a server accepts a connection from another server. Sans-IO."""
 
 from typing import NamedTuple
 

@@ -1,4 +1,4 @@
-"""Sans-IO. Cuts the messages between servers into frames, and sends them on lanes of different priority.
+"""Cuts the messages between servers into frames, and sends them on lanes of different priority. Sans-IO.
 
 A frame is big-endian: body length u32, message kind u8, lane u8, end-of-message flag u8, and the body. The
 frames of one lane stay in order. A more urgent lane may interrupt a long message between two frames, so a

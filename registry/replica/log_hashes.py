@@ -1,4 +1,4 @@
-"""Sans-IO. A running hash of the applied entries, by which two servers notice that their logs differ.
+"""A running hash of the applied entries, by which two servers notice that their logs differ. Sans-IO.
 
 Raft takes two entries with the same index and term to be equal. That fails once a majority has gone back to
 older copies of their disks, and has used the same terms and indexes again.

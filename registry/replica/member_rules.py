@@ -1,4 +1,4 @@
-"""Sans-IO. Decides each change of the membership. The leader asks `next_change`, and nobody else decides.
+"""Decides each change of the membership. The leader asks `next_change`, and nobody else decides. Sans-IO.
 
     Any change   is refused unless the live voters are a majority of the new configuration.
     Learner      A joining server starts without a vote. It takes the place of a dead one of its name or

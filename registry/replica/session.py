@@ -1,4 +1,4 @@
-"""Sans-IO. One end of the protocol between servers.
+"""One end of the protocol between servers. Sans-IO.
 
 The caller sends Opening, and gets Opened or Closing. Raft messages and calls then go one way, and answers the
 other. Either side may close. A message that `ALLOWED_KINDS` does not list ends the connection.

@@ -1,4 +1,4 @@
-"""Sans-IO. Raft's messages as protobuf, and back. Only the transport knows these types.
+"""Raft's messages as protobuf, and back. Only the transport knows these types. Sans-IO.
 
 Sender and receiver come from the authenticated connection, never from a message.
 """

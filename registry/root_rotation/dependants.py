@@ -1,4 +1,4 @@
-"""Sans-IO. Names all that would lose the servers if their old root were retired now.
+"""Names all that would lose the servers if their old root were retired now. Sans-IO.
 
 Only a confirmation counts: whoever is off or cut off is named, although it may have the new root.
 """

@@ -1,4 +1,4 @@
-"""Sans-IO. Constants and version checks that the ADS server and `weft connect` share."""
+"""Constants and version checks that the ADS server and `weft connect` share. Sans-IO."""
 
 import re
 

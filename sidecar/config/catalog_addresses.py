@@ -1,4 +1,4 @@
-"""Sans-IO. The real addresses of the catalog that a redirect catches, and the rows that they stand for."""
+"""The real addresses of the catalog that a redirect catches, and the rows that they stand for. Sans-IO."""
 
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds the row of the catalog that an application has dialled, by mesh discovery or a redirect."""
+"""Finds the row of the catalog that an application has dialled, by mesh discovery or a redirect. Sans-IO."""
 
 from collections.abc import Callable
 from ipaddress import IPv4Address

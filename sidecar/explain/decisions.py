@@ -1,4 +1,4 @@
-"""Sans-IO. Predicts how the switch would handle a request, and gives the reasons.
+"""Predicts how the switch would handle a request, and gives the reasons. Sans-IO.
 
 It runs the switch's own code (`RouteRule`, `admit_request`, `select`, the balancers) on a snapshot. Random
 choices appear as shares. Live load and ejections are not known here.

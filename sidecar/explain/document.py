@@ -1,4 +1,4 @@
-"""Sans-IO. Converts an explanation to JSON, which `tree.py` can draw."""
+"""Converts an explanation to JSON, which `tree.py` can draw. Sans-IO."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple

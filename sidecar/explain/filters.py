@@ -1,4 +1,4 @@
-"""Sans-IO. Says in sentences what a port's and a rule's filters do with one request."""
+"""Says in sentences what a port's and a rule's filters do with one request. Sans-IO."""
 
 from collections.abc import Iterator
 

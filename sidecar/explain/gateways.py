@@ -1,4 +1,4 @@
-"""Sans-IO. Explains how a gateway handles a request, by running the gateway's own code.
+"""Explains how a gateway handles a request, by running the gateway's own code. Sans-IO.
 
 Each explanation has a field `Trouble`, which says why the request stops and how to fix that. The field is
 empty if the request passes.

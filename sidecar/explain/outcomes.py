@@ -1,4 +1,4 @@
-"""Sans-IO. Sums up the explanation of a request: how such requests end, and how many end that way."""
+"""Sums up the explanation of a request: how such requests end, and how many end that way. Sans-IO."""
 
 from collections import defaultdict
 from collections.abc import Iterator

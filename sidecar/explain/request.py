@@ -1,4 +1,4 @@
-"""Sans-IO. Follows one request from its caller's sidecar to the sidecars that it may reach.
+"""Follows one request from its caller's sidecar to the sidecars that it may reach. Sans-IO.
 
 `weft explain` and `POST /v1/mesh/explain` share this code. Each supplies the proxies' configurations.
 """

@@ -1,4 +1,4 @@
-"""Sans-IO. Puts the explanation of a request into words, as a tree."""
+"""Puts the explanation of a request into words, as a tree. Sans-IO."""
 
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -1,4 +1,4 @@
-"""Sans-IO. Reads an IP address, so that both spellings of an IPv4 address get the same decision."""
+"""Reads an IP address, so that both spellings of an IPv4 address get the same decision. Sans-IO."""
 
 from ipaddress import IPv4Address, IPv6Address, ip_address
 

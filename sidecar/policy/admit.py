@@ -1,4 +1,4 @@
-"""Sans-IO. Normalises and authorises an inbound request. The switch and `weft explain` share this code."""
+"""Normalises and authorises an inbound request. The switch and `weft explain` share this code. Sans-IO."""
 
 from collections.abc import Iterable, Sequence
 from enum import Enum

@@ -1,4 +1,4 @@
-"""Sans-IO. Decides whether a caller may call this service, by intentions as Consul defines them.
+"""Decides whether a caller may call this service, by intentions as Consul defines them. Sans-IO.
 
 Rules are sorted by precedence, and the first match decides. A verdict depends only on the caller's identity,
 so it can be cached by (snapshot, SPIFFE id). A `RequestAuthorizer` adds the checks of each request.

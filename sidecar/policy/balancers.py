@@ -1,4 +1,4 @@
-"""Sans-IO. The load-balancing policies. `balance` holds the hot functions.
+"""The load-balancing policies. `balance` holds the hot functions. Sans-IO.
 
 A new policy needs a row in `POLICIES` here and a value of `Target.Balance` in mesh.proto. The value
 BALANCE_SOME_NAME is the policy "some_name". The registry allows HashPolicies for names that end in "_hash".

@@ -1,4 +1,4 @@
-"""Sans-IO. Converts the registry's resources into the frozen snapshot that the switch reads.
+"""Converts the registry's resources into the frozen snapshot that the switch reads. Sans-IO.
 
 `weft.proxy_rules` replaces the unusable parts first, so this package converts without checks. A number that
 is 0 on the wire was not set (proto3), and takes its default.

@@ -1,4 +1,4 @@
-"""Sans-IO. The server's side of CORS, as the Fetch standard defines it. The browser enforces the result."""
+"""The server's side of CORS, as the Fetch standard defines it. The browser enforces the result. Sans-IO."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Sans-IO. Caches an ingress's decisions by what its rules found in a request, instead of by the request.
+"""Caches an ingress's decisions by what its rules found in a request, instead of by the request. Sans-IO.
 
 A rule reads the values beside a head only through a *check*, such as "does the path match this pattern?".
 Two requests with one head and the same results of the same checks get the same decision. So a later request

@@ -1,4 +1,4 @@
-"""Sans-IO. The responses that an ingress gateway gives itself: redirects, fixed ones, and ACME's proofs."""
+"""The responses that an ingress gateway gives itself: redirects, fixed ones, and ACME's proofs. Sans-IO."""
 
 import re
 from collections.abc import Callable

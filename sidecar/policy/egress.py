@@ -1,4 +1,4 @@
-"""Sans-IO. Which destinations outside the mesh an application may reach."""
+"""Which destinations outside the mesh an application may reach. Sans-IO."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Sans-IO. Converts the resource "terminating-gateway" to the snapshot's `EgressGateway`."""
+"""Converts the resource "terminating-gateway" to the snapshot's `EgressGateway`. Sans-IO."""
 
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Sans-IO. Applies the settings of `PassiveHealthCheck`: which failures take an instance out, and how long.
+"""Applies the settings of `PassiveHealthCheck`: which failures take an instance out, and how long. Sans-IO.
 
 By default, that takes five failures in a row. Where the instances that work fail some calls too, it takes so
 many more that chance is an equally unlikely cause. So a broken page ejects nobody.

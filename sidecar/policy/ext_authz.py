@@ -1,4 +1,4 @@
-"""Sans-IO. Asks an external authoriser about a request, and reads its verdict, by Envoy's two protocols.
+"""Asks an external authoriser about a request, and reads its verdict, by Envoy's two protocols. Sans-IO.
 
 HTTP: the authoriser gets the request without its body, and 200 allows. gRPC: `Authorization.Check`.
 Envoy's messages load only when a gRPC authoriser is asked.

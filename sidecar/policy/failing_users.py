@@ -1,4 +1,4 @@
-"""Sans-IO. The users whose calls keep failing at one instance, under a hash policy.
+"""The users whose calls keep failing at one instance, under a hash policy. Sans-IO.
 
 A hash sends each user to one instance, so a user's failures may say more about the user than about the
 instance. Hence only a user's first failure counts against the instance. A user who goes on failing there is

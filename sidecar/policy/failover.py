@@ -1,4 +1,4 @@
-"""Sans-IO. Proportional fail-over: each target's share of the load, and when a retry changes targets.
+"""Proportional fail-over: each target's share of the load, and when a retry changes targets. Sans-IO.
 
 A target's share of the requests is its usable weight divided by its whole weight. If one instance of three
 returns, it therefore gets a third of the load. All of the load might kill it again.

@@ -1,4 +1,4 @@
-"""Sans-IO. Evaluates failed attempts: whether to retry, whom to blame, and what the caller gets.
+"""Evaluates failed attempts: whether to retry, whom to blame, and what the caller gets. Sans-IO.
 
 Pools, connections and timers report to `proxy.attempts`. That module asks here and carries the decision out.
 

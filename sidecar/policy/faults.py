@@ -1,4 +1,4 @@
-"""Sans-IO. Fault injection: picks at random the faults that apply to one request."""
+"""Fault injection: picks at random the faults that apply to one request. Sans-IO."""
 
 import math
 from bisect import bisect_left

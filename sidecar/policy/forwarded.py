@@ -1,4 +1,4 @@
-"""Sans-IO. Identifies an outside client, and builds the x-forwarded-* headers for the service."""
+"""Identifies an outside client, and builds the x-forwarded-* headers for the service. Sans-IO."""
 
 from collections.abc import Container
 from functools import lru_cache

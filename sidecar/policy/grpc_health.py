@@ -1,4 +1,4 @@
-"""Sans-IO. Parses instances' responses to grpc.health.v1 calls, and ranks the responses (gRFC A17)."""
+"""Parses instances' responses to grpc.health.v1 calls, and ranks the responses (gRFC A17). Sans-IO."""
 
 from dataclasses import dataclass
 from enum import IntEnum

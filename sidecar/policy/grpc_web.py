@@ -1,4 +1,4 @@
-"""Sans-IO. Translates between gRPC-Web and gRPC (PROTOCOL-WEB in gRPC's documents).
+"""Translates between gRPC-Web and gRPC (PROTOCOL-WEB in gRPC's documents). Sans-IO.
 
 gRPC-Web has the messages of gRPC, but sends its trailers as a last message, because browsers hide trailers.
 Its text form is base64. Nothing here keeps more than four bytes of a body.

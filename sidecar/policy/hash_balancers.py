@@ -1,4 +1,4 @@
-"""Sans-IO. The balancers that pick an instance by the request's hash: the ring and Maglev.
+"""The balancers that pick an instance by the request's hash: the ring and Maglev. Sans-IO.
 
 A pick depends only on the hash and on the live instances' keys and weights, so all callers agree. Only the
 ratios of the weights count, because slow start scales them all.

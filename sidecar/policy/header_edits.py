@@ -1,4 +1,4 @@
-"""Sans-IO. Header edits of a route, applied to the fields of a head."""
+"""Header edits of a route, applied to the fields of a head. Sans-IO."""
 
 from collections.abc import Container, Iterable, Sequence
 

@@ -1,4 +1,4 @@
-"""Sans-IO. Converts the proxy's resource and its intentions to the snapshot's `Inbound`."""
+"""Converts the proxy's resource and its intentions to the snapshot's `Inbound`. Sans-IO."""
 
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Sans-IO. Converts the resource "ingress" to the snapshot's `Ingress`."""
+"""Converts the resource "ingress" to the snapshot's `Ingress`. Sans-IO."""
 
 from dataclasses import replace
 from ipaddress import ip_network

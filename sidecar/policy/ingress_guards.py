@@ -1,4 +1,4 @@
-"""Sans-IO. Carries out the guards of a request at an ingress gateway."""
+"""Carries out the guards of a request at an ingress gateway. Sans-IO."""
 
 from contextlib import suppress
 from dataclasses import replace

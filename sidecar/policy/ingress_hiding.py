@@ -1,4 +1,4 @@
-"""Sans-IO. Keeps a path that an ingress rule hides from the requests that another service routes there.
+"""Keeps a path that an ingress rule hides from the requests that another service routes there. Sans-IO.
 
 A 4xx fixed answer hides its paths from the services of the rules after it. Operators write the rules, but
 each team writes its service's routes, so those must not lead around it.

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds the guards of the path that a backend gets from an ingress rule's or a router's rewrite.
+"""Finds the guards of the path that a backend gets from an ingress rule's or a router's rewrite. Sans-IO.
 
 A rule is a *door* to some paths of its backends. A rewritten request must pass the guards of the door that a
 client would take to the same path. A door that itself rewrites the path is only one more way in, so it adds

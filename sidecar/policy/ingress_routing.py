@@ -1,4 +1,4 @@
-"""Sans-IO. Routes a request at an ingress gateway: finds the rule, checks tokens, and edits the head."""
+"""Routes a request at an ingress gateway: finds the rule, checks tokens, and edits the head. Sans-IO."""
 
 import re
 import sys

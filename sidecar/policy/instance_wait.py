@@ -1,4 +1,4 @@
-"""Sans-IO. How long requests wait for a pool whose instances are all gone.
+"""How long requests wait for a pool whose instances are all gone. Sans-IO.
 
 A killed sidecar or application is back in about two seconds, and a replacement instance some seconds later.
 A request that no application has seen loses nothing by waiting. All requests share one deadline. After it,

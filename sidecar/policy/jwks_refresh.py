@@ -1,4 +1,4 @@
-"""Sans-IO. When to refetch a remote key set, and when it expires. Times are monotonic seconds."""
+"""When to refetch a remote key set, and when it expires. Times are monotonic seconds. Sans-IO."""
 
 import math
 

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds the instances of a pool that answer more slowly than the median one.
+"""Finds the instances of a pool that answer more slowly than the median one. Sans-IO.
 
 An instance is slow while the mean of its good answers, on a logarithmic scale, exceeds the median instance's
 by more than chance explains. So equal instances get equal shares, and one that is faster than the median,

@@ -1,4 +1,4 @@
-"""Sans-IO. Compiles an HttpMatch into a Matcher.
+"""Compiles an HttpMatch into a Matcher. Sans-IO.
 
 A Matcher reads only the method and the parts that its `reads` lists (see `h2.placement`).
 """

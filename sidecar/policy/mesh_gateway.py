@@ -1,4 +1,4 @@
-"""Sans-IO. Converts the routes of a mesh gateway to the snapshot's `MeshGateway`."""
+"""Converts the routes of a mesh gateway to the snapshot's `MeshGateway`. Sans-IO."""
 
 from collections.abc import Iterable
 from functools import lru_cache

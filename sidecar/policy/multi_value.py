@@ -1,4 +1,4 @@
-"""Sans-IO. Matches a header or a query parameter that has several values.
+"""Matches a header or a query parameter that has several values. Sans-IO.
 
 Some applications read the first line of a header, some the last, and some a list of all (RFC 9110 section
 5.3). Some also split a query at ";". A rule that allows or denies must be safe under each of these readings.

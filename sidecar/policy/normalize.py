@@ -1,4 +1,4 @@
-"""Sans-IO. Prepares a request head for authorisation: collects all its fields and normalises its path."""
+"""Prepares a request head for authorisation: collects all its fields and normalises its path. Sans-IO."""
 
 from collections.abc import Container, Iterable
 

@@ -1,4 +1,4 @@
-"""Sans-IO. Normalises a path before authorisation, so that the sidecar and the application read it alike.
+"""Normalises a path before authorisation, so that the sidecar and the application read it alike. Sans-IO.
 
 As in RFC 3986 section 6.2.2, unreserved characters are unescaped, other escapes get upper-case digits, and
 dot segments are resolved. If authorisation depends on the path, ambiguous forms are refused: escaped dots and

@@ -1,4 +1,4 @@
-"""Sans-IO. Applies the permissions of a local service to requests that may go on to a peer.
+"""Applies the permissions of a local service to requests that may go on to a peer. Sans-IO.
 
 It runs the code of that service's own sidecars, so both come to the same decision.
 """

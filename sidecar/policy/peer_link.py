@@ -1,4 +1,4 @@
-"""Sans-IO. Decides how to reach the instances of another cluster, and when that link counts as broken.
+"""Decides how to reach the instances of another cluster, and when that link counts as broken. Sans-IO.
 
 A mesh gateway never decrypts, so a caller cannot tell a dead instance from a dead hop behind the gateway. A
 failed dial therefore only marks the instance as unreachable, until a handshake with it succeeds.

@@ -1,4 +1,4 @@
-"""Sans-IO. Checks each request against an intention's permissions and JWT requirements.
+"""Checks each request against an intention's permissions and JWT requirements. Sans-IO.
 
 A verdict is a pure function of the request's stable headers, the caller, and the results of the JWT checks
 (`Findings`). So it can be reused for any request that has the same values in the parts that `matcher_reads`

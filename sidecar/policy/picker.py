@@ -1,4 +1,4 @@
-"""Sans-IO. Decides where each request to one target goes: to an instance, into a wait, or nowhere.
+"""Decides where each request to one target goes: to an instance, into a wait, or nowhere. Sans-IO.
 
 The picker owns all that a sidecar knows of the target's instances. `selection` says which of them take
 requests, `scoreboard` weighs those, and a balancer picks one. Times are monotonic seconds.

@@ -1,4 +1,4 @@
-"""Sans-IO. The header of HAProxy's PROXY protocol, versions 1 and 2, which names a connection's two ends."""
+"""The header of HAProxy's PROXY protocol, versions 1 and 2, which names a connection's two ends. Sans-IO."""
 
 import struct
 from ipaddress import ip_address

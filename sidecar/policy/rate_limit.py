@@ -1,4 +1,4 @@
-"""Sans-IO. Local rate limits. A limit has one shared token bucket, or one bucket per caller."""
+"""Local rate limits. A limit has one shared token bucket, or one bucket per caller. Sans-IO."""
 
 import math
 from collections.abc import Sequence

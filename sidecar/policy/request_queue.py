@@ -1,4 +1,4 @@
-"""Sans-IO. The slots of `MaxInboundRequests`, and the queue of the requests that wait for one.
+"""The slots of `MaxInboundRequests`, and the queue of the requests that wait for one. Sans-IO.
 
 A free slot goes to the calling service that holds the fewest, and has used them least. The queue has two
 modes. Normally a service's oldest request goes first, and may wait for seconds. In an *overload* its newest

@@ -1,4 +1,4 @@
-"""Sans-IO. What CORS, gRPC-Web and an authoriser change in one response, whoever sends it."""
+"""What CORS, gRPC-Web and an authoriser change in one response, whoever sends it. Sans-IO."""
 
 from collections.abc import Callable, Iterable
 from itertools import chain

@@ -1,4 +1,4 @@
-"""Sans-IO. What the end of one attempt says about its instance."""
+"""What the end of one attempt says about its instance. Sans-IO."""
 
 from enum import Enum, auto
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""Sans-IO. Computes retry back-off, server pushback and budgets. `failures` decides whether to retry."""
+"""Computes retry back-off, server pushback and budgets. `failures` decides whether to retry. Sans-IO."""
 
 import re
 from typing import Final, Protocol

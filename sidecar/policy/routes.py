@@ -1,4 +1,4 @@
-"""Sans-IO. Converts a protobuf route to the snapshot's `Route`."""
+"""Converts a protobuf route to the snapshot's `Route`. Sans-IO."""
 
 from weft.pb.mesh.v1 import mesh_pb2
 

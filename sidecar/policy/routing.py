@@ -1,4 +1,4 @@
-"""Sans-IO. Matches a route, picks a split and rewrites the path. The switch and `weft explain` share this."""
+"""Matches a route, picks a split and rewrites the path. The switch and `weft explain` share this. Sans-IO."""
 
 from collections.abc import Sequence
 from dataclasses import replace

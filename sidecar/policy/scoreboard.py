@@ -1,4 +1,4 @@
-"""Sans-IO. Compares a pool's instances: which weights they get, and which of them are ejected.
+"""Compares a pool's instances: which weights they get, and which of them are ejected. Sans-IO.
 
 An instance's weight is the product of two factors: `score` compares its share of good answers with the
 median instance's, and `latency` its speed. Enough failures in a row (`ejection`) give it the

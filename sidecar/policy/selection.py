@@ -1,4 +1,4 @@
-"""Sans-IO. Sorts the instances of a target into those that get requests and those that stand by.
+"""Sorts the instances of a target into those that get requests and those that stand by. Sans-IO.
 
 Requests go to the preferred instances, or to the avoided ones if there are none. With locality on, our zone
 comes first, then our region. If too few instances are preferred and no fail-over can help, all instances get

@@ -1,4 +1,4 @@
-"""Sans-IO. Converts a protobuf target and its endpoints to the snapshot's `Target`."""
+"""Converts a protobuf target and its endpoints to the snapshot's `Target`. Sans-IO."""
 
 from functools import lru_cache
 

@@ -1,4 +1,4 @@
-"""Sans-IO. Keeps a caller from writing reserved headers inside a TCP stream to a port without a protocol.
+"""Keeps a caller from writing reserved headers inside a TCP stream to a port without a protocol. Sans-IO.
 
 The stream stays one connection to the application, so handshakes, PINGs and resets work end to end. No
 time-out decides anything. The caller's bytes are

@@ -1,4 +1,4 @@
-"""Sans-IO. One upstream, and the targets that it leads to."""
+"""One upstream, and the targets that it leads to. Sans-IO."""
 
 from collections.abc import Iterator
 

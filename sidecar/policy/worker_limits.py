@@ -1,4 +1,4 @@
-"""Sans-IO. Divides the configured limits evenly among workers, since the kernel spreads the connections."""
+"""Divides the configured limits evenly among workers, since the kernel spreads the connections. Sans-IO."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Sans-IO. The answers of the HTTP API as `TypedDict`s, in one module for each chapter of its description.
+"""The answers of the HTTP API as `TypedDict`s, in one module for each chapter of its description. Sans-IO.
 
 The servers' renderers return these types, the command line reads them, and both the fields of filters and the
 schemas of OpenAPI follow from them. Nothing checks them at run time.

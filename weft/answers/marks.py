@@ -1,4 +1,4 @@
-"""Sans-IO. What a declaration says about a request beyond its types: marks for `Annotated`, and `Reading`.
+"""What a declaration says about a request beyond its types: marks for `Annotated`, and `Reading`. Sans-IO.
 
 `weft/formats/reader.py` obeys them, and `registry/api/openapi/typed.py` describes them.
 """

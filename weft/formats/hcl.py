@@ -1,4 +1,4 @@
-"""Sans-IO. Parses HCL or JSON: ACL rules, config entries, service definitions.
+"""Parses HCL or JSON: ACL rules, config entries, service definitions. Sans-IO.
 
 The dialect is HCL 1, which Consul reads: nothing is evaluated (`${...}` is text), commas between
 attributes are allowed, and blocks may stand inside of lists. (HCL 2, which the libraries on PyPI parse,

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds the line of a field, such as `Routes[1].Destination.Service`, in HCL or JSON."""
+"""Finds the line of a field, such as `Routes[1].Destination.Service`, in HCL or JSON. Sans-IO."""
 
 import re
 from collections import Counter

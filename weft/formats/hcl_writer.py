@@ -1,4 +1,4 @@
-"""Sans-IO. Writes JSON values as HCL that `hcl.loads` reads back unchanged."""
+"""Writes JSON values as HCL that `hcl.loads` reads back unchanged. Sans-IO."""
 
 import re
 from collections.abc import Iterator, Mapping

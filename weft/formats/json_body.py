@@ -1,4 +1,4 @@
-"""Sans-IO. Decodes the JSON of a request's body, within limits."""
+"""Decodes the JSON of a request's body, within limits. Sans-IO."""
 
 from itertools import chain
 

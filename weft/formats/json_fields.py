@@ -1,4 +1,4 @@
-"""Sans-IO. Key spelling and type checks, shared by all readers of JSON objects."""
+"""Key spelling and type checks, shared by all readers of JSON objects. Sans-IO."""
 
 from collections.abc import Callable, Mapping
 

@@ -1,4 +1,4 @@
-"""Sans-IO. Reads JSON into the type that declares it: a `TypedDict`, with `weft.answers.marks`.
+"""Reads JSON into the type that declares it: a `TypedDict`, with `weft.answers.marks`. Sans-IO.
 
 As in Consul, `ServiceName`, `servicename` and `service_name` are the same field, null is absence, and an
 absent field is its type's zero. Only a `NotRequired` field stays absent. An unknown key is refused, so a

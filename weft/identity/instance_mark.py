@@ -1,4 +1,4 @@
-"""Sans-IO. The mark in a leaf certificate that says to which instance it was issued.
+"""The mark in a leaf certificate that says to which instance it was issued. Sans-IO.
 
 It gives no rights. It only lets a caller notice that an address has passed to another instance of the same
 service. It is a serialNumber in the extension subjectDirectoryAttributes (RFC 5280, 4.2.1.8), which is never

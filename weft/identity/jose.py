@@ -1,4 +1,4 @@
-"""Sans-IO. JSON Web Keys (RFC 7517) and the signatures of JSON Web Tokens, for logins and for proxies.
+"""JSON Web Keys (RFC 7517) and the signatures of JSON Web Tokens, for logins and for proxies. Sans-IO.
 
 Only public keys are accepted for verification (see RFC 8725). The caller checks the claims.
 """

@@ -1,4 +1,4 @@
-"""Sans-IO. Reads a web server's certificate, and picks the one that a host gets.
+"""Reads a web server's certificate, and picks the one that a host gets. Sans-IO.
 
 Gateways pick by this rule at each handshake, and the registry reports by it. Times are Unix seconds.
 """

@@ -1,4 +1,4 @@
-"""Sans-IO. Formats and splits network addresses. An IPv6 host needs brackets if a port may follow it."""
+"""Formats and splits network addresses. An IPv6 host needs brackets if a port may follow it. Sans-IO."""
 
 import re
 from ipaddress import ip_address

@@ -1,4 +1,4 @@
-"""Sans-IO. Exponential back-off. The caller supplies the limits and the random number."""
+"""Exponential back-off. The caller supplies the limits and the random number. Sans-IO."""
 
 _DOUBLINGS_MAX = 32  # keeps the power from overflowing in a long outage
 

@@ -1,4 +1,4 @@
-"""Sans-IO. The addresses at which clouds hand out a machine's credentials. Checks and fetches avoid them."""
+"""The addresses at which clouds hand out a machine's credentials. Checks and fetches avoid them. Sans-IO."""
 
 import ipaddress
 from ipaddress import IPv4Address, IPv6Address

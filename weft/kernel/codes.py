@@ -1,4 +1,4 @@
-"""Sans-IO. The codes by which programs tell errors and states apart. Texts are for people, and may change.
+"""The codes by which programs tell errors and states apart. Texts are for people, and may change. Sans-IO.
 
 A code travels beside its text: in the headers of an HTTP error, in gRPC's trailing metadata, in a field of a
 check or of a sidecar's `/ready`, and in the journal after a process's last line. A released code keeps its

@@ -1,4 +1,4 @@
-"""Sans-IO. Escapes users' text for terminals and logs, so that it cannot add lines or move the cursor."""
+"""Escapes users' text for terminals and logs, so that it cannot add lines or move the cursor. Sans-IO."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""Sans-IO. A cache with two bounds: its bytes and its entries."""
+"""A cache with two bounds: its bytes and its entries. Sans-IO."""
 
 from collections import OrderedDict
 

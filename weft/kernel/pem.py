@@ -1,4 +1,4 @@
-"""Sans-IO. Converts users' certificates and keys to the plain PEM that every library reads.
+"""Converts users' certificates and keys to the plain PEM that every library reads. Sans-IO.
 
 Text outside the blocks is skipped, whatever its encoding (RFC 7468 section 2). `label` names the source in
 messages, and every function raises ConfigError.

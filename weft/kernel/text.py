@@ -1,4 +1,4 @@
-"""Sans-IO. Decodes all text that users supply in files, variables and arguments.
+"""Decodes all text that users supply in files, variables and arguments. Sans-IO.
 
 Editors and shells differ in encodings and line ends. All variants give the same result here. `label` names
 the source in messages, and every function raises ConfigError.

@@ -1,4 +1,4 @@
-"""Sans-IO. Timestamps in RFC 3339, usually in UTC: `2026-03-01T10:00:00Z`."""
+"""Timestamps in RFC 3339, usually in UTC: `2026-03-01T10:00:00Z`. Sans-IO."""
 
 from datetime import UTC, datetime, timedelta, timezone
 

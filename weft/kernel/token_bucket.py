@@ -1,4 +1,4 @@
-"""Sans-IO. Token buckets. Times are seconds of one monotonic clock."""
+"""Token buckets. Times are seconds of one monotonic clock. Sans-IO."""
 
 
 class Bucket:

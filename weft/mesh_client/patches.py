@@ -1,4 +1,4 @@
-"""Sans-IO. Patches turn one version of a list, such as endpoints or revocations, into another."""
+"""Patches turn one version of a list, such as endpoints or revocations, into another. Sans-IO."""
 
 from collections.abc import Sequence
 from typing import Any

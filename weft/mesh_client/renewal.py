@@ -1,4 +1,4 @@
-"""Sans-IO. When to renew a certificate, and how long to wait after a failure."""
+"""When to renew a certificate, and how long to wait after a failure. Sans-IO."""
 
 from ..kernel.backoff import exponential_delay, with_jitter
 from ..kernel.limits import CLOCK_SKEW_S

@@ -1,4 +1,4 @@
-"""Sans-IO. The order in which an agent or a proxy tries the servers. Times are seconds on a monotonic clock.
+"""The order in which an agent or a proxy tries the servers. Times are seconds on a monotonic clock. Sans-IO.
 
 A client stays with one server until it fails, so connections stay warm and responses stay in order. The list
 is shuffled at the start, and periodically by `candidates`, so that clients spread over servers.

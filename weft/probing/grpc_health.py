@@ -1,4 +1,4 @@
-"""Sans-IO. The request and the response of grpc.health.v1, as bytes."""
+"""The request and the response of grpc.health.v1, as bytes. Sans-IO."""
 
 import zlib
 

@@ -1,4 +1,4 @@
-"""Sans-IO. Which answers pass a health check. docs/reference/checks.md shows the same table."""
+"""Which answers pass a health check. docs/reference/checks.md shows the same table. Sans-IO."""
 
 from enum import Enum, auto
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""Sans-IO. How a sidecar tells the holder of its redirect's rules which addresses of the catalog to catch.
+"""How a sidecar tells the holder of its redirect's rules which addresses of the catalog to catch. Sans-IO.
 
 The holder listens, and the sidecar sends a line of JSON with all addresses whenever they change. The two may
 be of different versions.

@@ -1,4 +1,4 @@
-"""Sans-IO. The limits and the risks of a change, which `weft apply` and the registry both check."""
+"""The limits and the risks of a change, which `weft apply` and the registry both check. Sans-IO."""
 
 from collections.abc import Collection, Iterable
 from enum import StrEnum

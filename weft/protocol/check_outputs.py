@@ -1,4 +1,4 @@
-"""Sans-IO. Formats the health check outputs that programs act on, and gives each check its code.
+"""Formats the health check outputs that programs act on, and gives each check its code. Sans-IO.
 
 An agent's own verdicts, which routing reads, are stored as a code beside the text. The reports of a drain and
 of a supervisor are parsed from their text, and so is a verdict that was stored without a code. Logs and

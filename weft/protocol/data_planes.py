@@ -1,4 +1,4 @@
-"""Sans-IO. The data planes other than Weft's sidecar, which speak xDS: Envoy and proxyless gRPC."""
+"""The data planes other than Weft's sidecar, which speak xDS: Envoy and proxyless gRPC. Sans-IO."""
 
 from enum import Enum
 from typing import NamedTuple

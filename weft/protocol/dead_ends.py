@@ -1,4 +1,4 @@
-"""Sans-IO. The words for a route that leads nowhere, in plans, `weft doctor` and deploys."""
+"""The words for a route that leads nowhere, in plans, `weft doctor` and deploys. Sans-IO."""
 
 from collections.abc import Sequence
 

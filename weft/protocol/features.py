@@ -1,4 +1,4 @@
-"""Sans-IO. The values of `Hello.features`, by which a proxy tells the registry what it supports.
+"""The values of `Hello.features`, by which a proxy tells the registry what it supports. Sans-IO.
 
 One more value is `transparent.TRANSPARENT`, which is also a value of `Proxy.Mode`.
 """

@@ -1,4 +1,4 @@
-"""Sans-IO. The response to a token's deletion lists the credentials that the token had obtained.
+"""The response to a token's deletion lists the credentials that the token had obtained. Sans-IO.
 
 The body must stay Consul's `true`, so headers carry the list.
 """

@@ -1,4 +1,4 @@
-"""Sans-IO. The name of a single instance, such as `etcd/etcd-1`. No service in the mesh has a slash."""
+"""The name of a single instance, such as `etcd/etcd-1`. No service in the mesh has a slash. Sans-IO."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Sans-IO. Distinguishes a restored cluster from the old one, which has the same keys and trust domain.
+"""Distinguishes a restored cluster from the old one, which has the same keys and trust domain. Sans-IO.
 
 A restore into new servers, or a recovery, begins a new branch of the cluster's history. If the old servers
 start again, two branches run. The one that was restored last is the one that the operator wants.

@@ -1,4 +1,4 @@
-"""Sans-IO. The entries of a machine's list, and the local secrets by which its programs use them.
+"""The entries of a machine's list, and the local secrets by which its programs use them. Sans-IO.
 
 An entry is the name of a service, such as `orders`, or a gateway's kind and name, such as
 `mesh-gateway/edge`.

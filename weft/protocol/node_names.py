@@ -1,4 +1,4 @@
-"""Sans-IO. The one conversion of a host name into a node's name.
+"""The one conversion of a host name into a node's name. Sans-IO.
 
 A joined agent's name is that of its ACL node identity, which allows only lower-case letters, digits, `-` and
 `_`, with a letter or digit at each end. A name of that form converts to itself.

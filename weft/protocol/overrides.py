@@ -1,4 +1,4 @@
-"""Sans-IO. The one override of a refused write: an id that accepts just what the refusal has listed."""
+"""The one override of a refused write: an id that accepts just what the refusal has listed. Sans-IO."""
 
 import hashlib
 import re

@@ -1,4 +1,4 @@
-"""Sans-IO. Names of things in other clusters, as registry, sidecars and gateways spell them."""
+"""Names of things in other clusters, as registry, sidecars and gateways spell them. Sans-IO."""
 
 import hashlib
 

@@ -1,4 +1,4 @@
-"""Sans-IO. The names that stand in for a service in figures and logs. No service can have such a name.
+"""The names that stand in for a service in figures and logs. No service can have such a name. Sans-IO.
 
 A plaintext caller has reached a permissive service without a certificate. Its name says where a call came
 from, and proves nothing.

@@ -1,4 +1,4 @@
-"""Sans-IO. The named ports of a service, as the registry, proxies and commands spell them."""
+"""The named ports of a service, as the registry, proxies and commands spell them. Sans-IO."""
 
 import re
 

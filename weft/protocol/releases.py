@@ -1,4 +1,4 @@
-"""Sans-IO. Weft runs beside the release before it, and refuses older ones."""
+"""Weft runs beside the release before it, and refuses older ones. Sans-IO."""
 
 import math
 import re

@@ -1,4 +1,4 @@
-"""Sans-IO. How an agent or a server asks a sidecar for its metrics, or for its application's."""
+"""How an agent or a server asks a sidecar for its metrics, or for its application's. Sans-IO."""
 
 import hashlib
 import re

@@ -1,4 +1,4 @@
-"""Sans-IO. Compares bundles of the servers' roots. A bundle has two while that root is rotated."""
+"""Compares bundles of the servers' roots. A bundle has two while that root is rotated. Sans-IO."""
 
 import hashlib
 import re

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds the name that a user has probably meant."""
+"""Finds the name that a user has probably meant. Sans-IO."""
 
 from collections.abc import Iterable
 from difflib import get_close_matches

@@ -1,4 +1,4 @@
-"""Sans-IO. Constants of the transparent proxy that the registry, the sidecar and the redirect rules share."""
+"""Constants of the transparent proxy that the registry, the sidecar and the redirect rules share. Sans-IO."""
 
 import re
 from ipaddress import IPv4Address, IPv4Network

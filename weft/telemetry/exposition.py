@@ -1,4 +1,4 @@
-"""Sans-IO. Metrics as text, in Prometheus's format 0.0.4 and in OpenMetrics 1.0.
+"""Metrics as text, in Prometheus's format 0.0.4 and in OpenMetrics 1.0. Sans-IO.
 
 The text comes series by series, so that a sidecar can serve calls while it writes a long page.
 """

@@ -1,4 +1,4 @@
-"""Sans-IO. Edits the environment files and TOML files of units, and keeps the operator's own lines."""
+"""Edits the environment files and TOML files of units, and keeps the operator's own lines. Sans-IO."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""Sans-IO. Replaces an instance's addresses in the tags, metadata and tagged addresses of its row."""
+"""Replaces an instance's addresses in the tags, metadata and tagged addresses of its row. Sans-IO."""
 
 import re
 from collections import defaultdict

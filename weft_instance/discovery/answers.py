@@ -1,4 +1,4 @@
-"""Sans-IO. Finds the rows of an answer that are in the mesh, and gives them their addresses there.
+"""Finds the rows of an answer that are in the mesh, and gives them their addresses there. Sans-IO.
 
 An entry is an instance as /v1/health/service or /v1/catalog/service shows it to the application. Nothing is
 added to it but the failing checks of its sidecar.

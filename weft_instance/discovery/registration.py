@@ -1,4 +1,4 @@
-"""Sans-IO. Turns an application's registration of itself into a change of its supervised instance.
+"""Turns an application's registration of itself into a change of its supervised instance. Sans-IO.
 
 Field names are read as the agent reads them, in any spelling. The agent validates and authorises the result.
 """

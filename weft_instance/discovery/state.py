@@ -1,4 +1,4 @@
-"""Sans-IO. What the view has promised to its application, and must remember for as long as that runs."""
+"""What the view has promised to its application, and must remember for as long as that runs. Sans-IO."""
 
 import hashlib
 import itertools

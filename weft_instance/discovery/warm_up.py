@@ -1,4 +1,4 @@
-"""Sans-IO. An application that listens may still warm up. Its registration says that it is ready."""
+"""An application that listens may still warm up. Its registration says that it is ready. Sans-IO."""
 
 import math
 

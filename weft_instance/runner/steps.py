@@ -1,4 +1,4 @@
-"""Sans-IO. The steps of an application's life, which its unit or its runner asks of the supervisor."""
+"""The steps of an application's life, which its unit or its runner asks of the supervisor. Sans-IO."""
 
 from enum import StrEnum
 

@@ -1,4 +1,4 @@
-"""Sans-IO. What a unit and a shared proxy say to each other, in lines on a Unix socket.
+"""What a unit and a shared proxy say to each other, in lines on a Unix socket. Sans-IO.
 
 proxy to unit   its `Greeting`
 unit to proxy   `replace KEY`, if it runs another build; the proxy hangs up once its successor accepts

@@ -1,4 +1,4 @@
-"""Sans-IO. The state of one supervised instance, and the decisions that follow from it.
+"""The state of one supervised instance, and the decisions that follow from it. Sans-IO.
 
 The driver, `supervisor.py` with its parts, calls an `on_` method for each event, and does what that returns
 or what a property then demands. Times are monotonic seconds.

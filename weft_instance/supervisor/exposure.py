@@ -1,4 +1,4 @@
-"""Sans-IO. The words for an application whose port other machines reach, where no intention guards it."""
+"""The words for an application whose port other machines reach, where no intention guards it. Sans-IO."""
 
 from collections.abc import Mapping, Sequence
 

@@ -1,4 +1,4 @@
-"""Sans-IO. The states of an agent's membership, and the operator's remedy for each."""
+"""The states of an agent's membership, and the operator's remedy for each. Sans-IO."""
 
 from dataclasses import dataclass
 from enum import StrEnum

@@ -1,4 +1,4 @@
-"""Sans-IO. When an agent asks for its next certificate, and how long it waits after a failure."""
+"""When an agent asks for its next certificate, and how long it waits after a failure. Sans-IO."""
 
 from weft.kernel.backoff import exponential_delay, with_jitter
 

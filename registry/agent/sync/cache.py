@@ -1,4 +1,4 @@
-"""Sans-IO. Caches recent responses for when no server answers. Both bytes and entries are bounded.
+"""Caches recent responses for when no server answers. Both bytes and entries are bounded. Sans-IO.
 
 A key holds every input of a response: the path, the query, the token, a fingerprint of the token's rules, and
 the accepted encoding. Times are seconds on a monotonic clock.

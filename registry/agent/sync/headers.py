@@ -1,4 +1,4 @@
-"""Sans-IO. Separates end-to-end headers from hop-by-hop headers (RFC 9110, 7.6.1)."""
+"""Separates end-to-end headers from hop-by-hop headers (RFC 9110, 7.6.1). Sans-IO."""
 
 from multidict import CIMultiDict, MultiMapping
 

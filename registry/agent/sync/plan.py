@@ -1,4 +1,4 @@
-"""Sans-IO. Anti-entropy: computes the writes ("steps") that make the catalog match this node's local state.
+"""Anti-entropy: computes the writes ("steps") that make the catalog match this node's local state. Sans-IO.
 
 The agent is the authority on its node. Services and checks are compared as API JSON. The comparison ignores
 indexes, and fields that this version does not know, or the agent would resend to a newer server for ever.

@@ -1,1 +1,1 @@
-"""Sans-IO. Compiles the resources that a gateway needs beyond those of a sidecar. Begin with `roles`."""
+"""Compiles the resources that a gateway needs beyond those of a sidecar. Begin with `roles`. Sans-IO."""

@@ -1,4 +1,4 @@
-"""Sans-IO. Encodes the log's keys and values in etcd, as proto/weft/etcd/v1/log.proto describes them."""
+"""Encodes the log's keys and values in etcd, as proto/weft/etcd/v1/log.proto describes them. Sans-IO."""
 
 import struct
 import zlib

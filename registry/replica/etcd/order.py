@@ -1,4 +1,4 @@
-"""Sans-IO. Orders the log, and interprets the outcome of an append.
+"""Orders the log, and interprets the outcome of an append. Sans-IO.
 
 Commands are ordered by their contiguous index, never by etcd's revision. An append is a compare-and-swap on
 the key `tail`, the log's last index, so only one writer wins each index. A leader's append also checks the

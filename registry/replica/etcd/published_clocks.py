@@ -1,4 +1,4 @@
-"""Sans-IO. Servers learn each other's time through their keys in etcd.
+"""Servers learn each other's time through their keys in etcd. Sans-IO.
 
 A stored clock reading has an unknown age, unless the reader saw it change. So a server publishes its time
 again when another server appears, when its clock has jumped, and periodically against drift.

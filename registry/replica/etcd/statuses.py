@@ -1,4 +1,4 @@
-"""Sans-IO. What the status of a failed call to etcd means.
+"""What the status of a failed call to etcd means. Sans-IO.
 
 etcd gives one gRPC code to unrelated errors, and has changed some codes between its versions. Their texts are
 its contract (api/v3rpc/rpctypes), by which its own client tells them apart too.

@@ -1,1 +1,1 @@
-"""Sans-IO. Compares two samples of calls."""
+"""The judge of canaries and watched changes: it compares two samples of calls. Sans-IO."""

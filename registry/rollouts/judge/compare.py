@@ -1,4 +1,4 @@
-"""Sans-IO. The one judge: are the new calls better than the old ones, the same, worse, or is that not known?
+"""The one judge: are the new calls better than the old ones, the same, worse, or is that not known? Sans-IO.
 
 A canary compares the new version with the old one, a watch the time after a change with the time before, and
 the way back its result with what it replaced. docs/design/judge.md has the rules in words.

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds the instance or the operation of a failing service that does worse than its other ones."""
+"""Finds the instance or the operation of a failing service that does worse than its other ones. Sans-IO."""
 
 import math
 from collections import defaultdict

@@ -1,4 +1,4 @@
-"""Sans-IO. Puts findings into words, for the API, the log and a canary's history."""
+"""Puts findings into words, for the API, the log and a canary's history. Sans-IO."""
 
 from collections.abc import Sequence
 from itertools import groupby

@@ -1,4 +1,4 @@
-"""Sans-IO. One watched edge: its calls since the change, and what the judge says of them."""
+"""One watched edge: its calls since the change, and what the judge says of them. Sans-IO."""
 
 import math
 from collections.abc import Iterator

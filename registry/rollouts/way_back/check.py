@@ -1,4 +1,4 @@
-"""Sans-IO. Judges a rollback or an undo by what callers saw before and after it.
+"""Judges a rollback or an undo by what callers saw before and after it. Sans-IO.
 
 Any caller's word counts, because a dead destination confirms nothing. That gives a caller no new power: it
 could as well send calls that fail. But it takes lost successes too, so added bad calls reverse no step.

@@ -1,4 +1,4 @@
-"""Sans-IO. Finds where an automatic rollback or undo would move calls, and whether that place can serve."""
+"""Finds where an automatic rollback or undo would move calls, and whether that place can serve. Sans-IO."""
 
 from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field

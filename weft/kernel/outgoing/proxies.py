@@ -1,4 +1,4 @@
-"""Sans-IO. Reads the variables that name a forward proxy, as curl and Go do."""
+"""Reads the variables that name a forward proxy, as curl and Go do. Sans-IO."""
 
 import re
 from base64 import b64encode
