@@ -1,4 +1,4 @@
-"""Sans-IO. Works out what a write does, by comparing the states before and after it.
+"""Works out what a write does, by comparing the states before and after it. Sans-IO.
 
 `effect.py` has the one answer that plans, writes and restores give. `repeats.py` finds it for a repeat.
 """

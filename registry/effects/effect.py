@@ -24,8 +24,7 @@ from ..catalog.tables.revocations import REVOCATIONS
 from ..catalog.tables.roots import ROOTS, active_root
 from ..catalog.tables.services import SERVICES, get_instance
 from ..changes.access.compare import access_changes, entry_gains
-from ..changes.access.finding import AccessFinding as Finding
-from ..changes.access.finding import Level, States
+from ..changes.access.finding import AccessFinding, Level, States
 from ..discovery_chain.chain import EntryKey
 from ..liveness.cached_tokens import machine_token_name
 from .changed import changed_rows
@@ -49,9 +48,9 @@ class Defaults(NamedTuple):
 class Effect(NamedTuple):
     """A gain is also a guard that is weakened, and a loss also one that is added."""
 
-    gains: Sequence[Finding] = ()
-    losses: Sequence[Finding] = ()
-    ends: Sequence[Finding] = ()
+    gains: Sequence[AccessFinding] = ()
+    losses: Sequence[AccessFinding] = ()
+    ends: Sequence[AccessFinding] = ()
     to_confirm: Loss = Loss()
 
     def joined(self, later: Effect) -> Effect:
@@ -64,7 +63,7 @@ class Effect(NamedTuple):
 
 
 def find_effect(
-    states: States, defaults: Defaults, forward: Sequence[Finding] | None = None
+    states: States, defaults: Defaults, forward: Sequence[AccessFinding] | None = None
 ) -> Steps[Effect]:
     """`forward` is the result of `access_changes`, if that is at hand. The loss has no index yet."""
     keys = yield from changed_entries(states)
@@ -78,7 +77,7 @@ def find_effect(
     losses = yield from entry_losses(states, keys, defaults)
     services = [finding.enforcer for finding in losses]
     for peer in _ended_peerings(states):
-        losses.append(Finding(Level.STRICTER, "this ends all calls to and from", peer, right="peering"))
+        losses.append(AccessFinding(Level.STRICTER, "this ends all calls to and from", peer, right="peering"))
         services.append(ANY)
     tokens = [machine_token_name(node) for node, _ in _unlisted(states)]
     text = "this takes off its machine's list"
@@ -99,7 +98,7 @@ def find_effect(
     return Effect(gains, losses, ends, loss)
 
 
-def entry_losses(states: States, keys: Sequence[EntryKey], defaults: Defaults) -> Steps[list[Finding]]:
+def entry_losses(states: States, keys: Sequence[EntryKey], defaults: Defaults) -> Steps[list[AccessFinding]]:
     """A change takes away what its reversal would open."""
     findings = yield from entry_gains(States(states.after, states.before), keys, defaults.intentions_allow)
     return [
@@ -138,18 +137,18 @@ def _collect[T](items: Iterable[T | None]) -> Steps[list[T]]:
     return list(found)
 
 
-def _of_acl(text: str, subject: str, level: Level = Level.STRICTER) -> Finding:
-    return Finding(level, text, subject, right="acl")
+def _of_acl(text: str, subject: str, level: Level = Level.STRICTER) -> AccessFinding:
+    return AccessFinding(level, text, subject, right="acl")
 
 
-def _other_gains(states: States, rights: RightsComparison | None) -> Iterator[Finding | None]:
+def _other_gains(states: States, rights: RightsComparison | None) -> Iterator[AccessFinding | None]:
     trusted = {root.signing_key_id for root in states.before[ROOTS].values()}  # a reissued root keeps its key
     signing = active_root(states.before)
     for root in states.after[ROOTS].values():
         if root.signing_key_id not in trusted and root.not_after_ms > states.after.time_ms:
-            yield Finding(Level.WARNING, "this trusts the retired CA root", root.id)
+            yield AccessFinding(Level.WARNING, "this trusts the retired CA root", root.id)
         elif signing and root.signing_key_id != signing.signing_key_id and root == active_root(states.after):
-            yield Finding(Level.WARNING, "this signs again with the replaced CA root", root.id)
+            yield AccessFinding(Level.WARNING, "this signs again with the replaced CA root", root.id)
     if rights is None:
         return
     for sentence in rights.widenings():
@@ -185,29 +184,29 @@ def _revoked_services(states: States) -> Iterator[str | None]:
         yield ANY
 
 
-def _ended_instances(states: States) -> Iterator[Finding | None]:
+def _ended_instances(states: States) -> Iterator[AccessFinding | None]:
     for old, new in changed_rows(states, CREDENTIALS):
         if old and not new and get_instance(states.before, old.instance_key):
-            yield Finding(Level.WARNING, "this ends the instance", old.instance_key, right="node")
+            yield AccessFinding(Level.WARNING, "this ends the instance", old.instance_key, right="node")
         yield None
 
 
 def _stranded_instances(
     states: States, rights: RightsComparison, narrowed: Iterable[str]
-) -> Iterator[Finding | None]:
+) -> Iterator[AccessFinding | None]:
     text = "this takes the right to its service from the token of the instance"
     for accessor in narrowed:
         for place in sorted(places_of_token(states.after, accessor)):
             row = states.after[SERVICES].get(place)
             if row and not row.connects_to and rights.loses_service(accessor, row.name):
-                yield Finding(Level.STRICTER, text, row.instance_key, right="node")
+                yield AccessFinding(Level.STRICTER, text, row.instance_key, right="node")
         yield None
 
 
-def _ended_agents(states: States) -> Iterator[Finding | None]:
+def _ended_agents(states: States) -> Iterator[AccessFinding | None]:
     for member, kept in changed_rows(states, MEMBERS):
         if member and not kept and not member.silent_ms:
-            yield Finding(Level.WARNING, "this removes the agent of", member.node, right="operator")
+            yield AccessFinding(Level.WARNING, "this removes the agent of", member.node, right="operator")
     for token, stays in changed_rows(states, TOKENS):
         if token and not stays:
             for member in states.after[MEMBERS_BY_ACCESSOR].prefix((token.accessor_id,)):

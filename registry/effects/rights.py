@@ -1,12 +1,13 @@
 """Finds the ACL rights and logins that one state grants and another does not."""
 
 from collections import defaultdict
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import cached_property, lru_cache, partial
 from itertools import batched
 from typing import Any
 
+from weft.kernel.steps import Steps
 from weft.protocol.peers import qualified
 
 from ..acl.access import PLAIN, Access, Grant
@@ -125,7 +126,7 @@ class RightsComparison:
         for accessor in sorted(accessors):
             yield get_token(self._before, accessor), get_token(self._after, accessor)
 
-    def _relinked_tokens(self) -> Generator[None, None, dict[Grants, list[Token]]]:
+    def _relinked_tokens(self) -> Steps[dict[Grants, list[Token]]]:
         """Returns the unchanged tokens by their grants, but only if a policy or role has changed."""
         if not self._has_changed_links:
             return {}
@@ -147,7 +148,7 @@ class RightsComparison:
         rows = (pair for table in _TABLES.values() for pair in changed_rows(self._states, table))
         return any(old or is_restored for old, _ in rows)
 
-    def has_manager(self, state: State) -> Generator[None, None, bool]:
+    def has_manager(self, state: State) -> Steps[bool]:
         """Whether a token that never expires may write ACLs."""
         for token in state[TOKENS].values():
             may = Authorizer(map(self._parse, _texts(state, token.grants)), default_allow=False)

@@ -1,4 +1,4 @@
-"""Sans-IO. Bounds and intervals of peering. docs/reference/peering.md states them."""
+"""Bounds and intervals of peering. docs/reference/peering.md states them. Sans-IO."""
 
 TOKEN_TTL_S_DEFAULT = 24 * 3600.0  # long enough to hand the token to another team
 TOKEN_TTL_S_MAX = 30 * 24 * 3600.0  # as for join tokens

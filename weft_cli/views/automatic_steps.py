@@ -1,4 +1,4 @@
-"""Sans-IO. Recognises the canaries and watched changes at which the leader has stopped for a person."""
+"""Recognises the canaries and watched changes at which the leader has stopped for a person. Sans-IO."""
 
 from collections.abc import Iterable, Iterator
 

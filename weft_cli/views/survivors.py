@@ -1,4 +1,4 @@
-"""Sans-IO. Describes the access that remains after a revocation, from each cluster's /v1/acl/holdings."""
+"""Describes the access that remains after a revocation, from each cluster's /v1/acl/holdings. Sans-IO."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum
