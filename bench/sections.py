@@ -239,7 +239,4 @@ PAGE = {
     "agent": Section(("agent",), lambda found: Shown(agent.markdown(found["agent"]))),
     "catalog": Section(("catalog",), _catalog),
 }
-README = {
-    "headline": Section(HEADLINE, _headline),
-    "load": Section(("load",), lambda found: Shown(uneven_report.headline(found["load"][USUAL[0].name]))),
-}
+README = {"headline": Section(HEADLINE, _headline)}

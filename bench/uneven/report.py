@@ -57,25 +57,6 @@ def of_variant(variant: Variant, found: Json) -> str:
     return "\n\n".join([table(columns, cells), *warnings])
 
 
-def headline(found: Json) -> str:
-    """The README's table: the two rows of the usual variant in which Weft gains most."""
-    sides = (*_ENVOYS, "weft")
-    long = found[LONG_REQUESTS.name]["sides"]
-    burst = found[OVERLOAD.name]["sides"]
-    means = (f"{long[side]['mean_ms']:.0f} ms" for side in sides)
-    shares = (f"{burst[side]['capacity_share'] * 100:.0f} %" for side in sides)
-    long_title = f"{LONG_REQUESTS.long_share * 100:.0f} % of the calls are long: mean of the others"
-    cells = [
-        (long_title, *means, f"`MaxInboundRequests = {LONG_REQUESTS.workers}`"),
-        (
-            "Twice the capacity: served in time, of the capacity",
-            *shares,
-            f"`MaxInboundRequests = {OVERLOAD.workers}`",
-        ),
-    ]
-    return table(("Scene", "Envoy", "Envoy, tuned for the scene", "Weft", "Weft's setting"), cells)
-
-
 def details(found: Json) -> str:
     """For the terminal: how busy the machine was, and why Weft's calls failed."""
     lines = []
