@@ -31,7 +31,11 @@ export function offerOverride(label) {
     const mayOverride = error.code === "needs_override" || error.code === "not_accepted";
     if (!mayOverride) throw error;
     const { problem, accept } = error.facts;
-    throw new Overridable(`Nothing was done: ${problem.replace(/[^?]$/, "$&.")}`, label, accept ? { accept } : { force: true });
+    throw new Overridable(
+      `Nothing was done: ${problem.replace(/[^?]$/, "$&.")}`,
+      label,
+      accept ? { accept } : { force: true },
+    );
   };
 }
 
