@@ -226,7 +226,7 @@ def _check_validity(certificate: x509.Certificate, now: datetime, life_min: time
         raise ChainRefused(f"{label} expired at {rfc3339(ends)}; have it issued again")
     if ends - now < life_min:
         raise ChainRefused(
-            f"{label} ends too soon, at {rfc3339(ends)}: the chain must last another "
+            f"{label} expires too soon, at {rfc3339(ends)}: the chain must last another "
             f"{format_duration(life_min.total_seconds())}; have it issued for longer, or lower LeafCertTTL"
         )
 

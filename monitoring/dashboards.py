@@ -245,8 +245,8 @@ def mesh() -> Dashboard:
                 {name: top(rate("weft_retries_total", CLUSTER, "destination"))},
             ),
             chart(
-                "Fail-overs",
-                "Calls per second that went to a fail-over target instead of the destination's own "
+                "Failovers",
+                "Calls per second that went to a failover target instead of the destination's own "
                 "instances, for the ten destinations with the most.",
                 "reqps",
                 {name: top(rate("weft_failovers_total", CLUSTER, "destination"))},
@@ -306,7 +306,7 @@ def service() -> Dashboard:
         ),
         traffic(
             "by subset",
-            "Each line is a target that the callers chose, such as a canary's version or a fail-over target.",
+            "Each line is a target that the callers chose, such as a canary's version or a failover target.",
             calls,
             "target",
         ),
@@ -393,20 +393,20 @@ def control_plane() -> Dashboard:
                 NONE_IS_GOOD,
             ),
             time_left(
-                "First leaf ends in",
+                "First leaf expires in",
                 "The time until the first certificate of a proxy expires. Proxies renew their own. If "
                 "this stays below a day, read that proxy's log.",
                 "weft_certificate_expiry_timestamp_seconds",
                 1,
             ),
             time_left(
-                "Server certificate ends in",
+                "Server certificate expires in",
                 "The time until the first TLS certificate of a server expires. It turns red 14 days before.",
                 "weft_server_certificate_expiry_timestamp_seconds",
                 14,
             ),
             time_left(
-                "Root ends in",
+                "Root expires in",
                 "The time until the CA's active root expires. It turns red 30 days before. `weft ca "
                 "rotate` replaces a self-signed root.",
                 "weft_ca_root_expiry_timestamp_seconds",

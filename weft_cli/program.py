@@ -47,7 +47,7 @@ TASKS = {
         "config": "Manage config entries: routing, defaults, permissions, faults, limits.",
         "plan": "Show what a folder of config entries would change, and the affected calls.",
         "apply": "Write a folder of config entries at once, and undo it if calls fail.",
-        "explain": "Show how config entries would route and authorise a request.",
+        "explain": "Show how config entries would route and authorize a request.",
         "canary": "Shift traffic to a new version, with automatic rollback.",
         "chaos": "Inject faults for a limited time: aborts, delays, resets.",
     },

@@ -77,7 +77,7 @@ class TokenFault(Enum):
     ENDED = "has been deleted, or has expired"
     OUTLIVED = "has ended; the instance goes on, but its next start would fail"
     FOREIGN = "is a local secret that was revoked, or is of another machine or an earlier data directory"
-    UNLISTED = "is a local secret for a service that the machine's list lacks"
+    UNLISTED = "is a local secret for a service that the machine's allowlist lacks"
     ANY_SERVICE = "may write every service"
     MANAGEMENT = "is a management token"
 

@@ -178,7 +178,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The CA's external chain ends within 30 days, or has lapsed. Renew it with weft ca csr and weft ca install-chain."
+          summary: "The CA's external chain expires within 30 days, or has lapsed. Renew it with weft ca csr and weft ca install-chain."
       - alert: WeftCertificateOrderFailing
         expr: max by (datacenter, certificate) (weft_acme_failing) > 0
         for: 15m
@@ -209,7 +209,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The authoriser {{ $labels.authorizer }} gives no verdict on some requests."
+          summary: "The authorizer {{ $labels.authorizer }} gives no verdict on some requests."
       - alert: WeftPeeringStale
         expr: min by (datacenter, peer) (weft_peering_import_age_seconds) > 300
         for: 1m

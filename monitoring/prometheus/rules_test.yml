@@ -187,7 +187,7 @@ tests:
         eval_time: 30m
         exp_alerts:
           - exp_labels: {severity: warning, datacenter: bad, authorizer: opa}
-            exp_annotations: {summary: "The authoriser opa gives no verdict on some requests."}
+            exp_annotations: {summary: "The authorizer opa gives no verdict on some requests."}
       - alertname: WeftRootExpiring
         eval_time: 30m
         exp_alerts:
@@ -271,7 +271,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, datacenter: ending}
             exp_annotations: &renew
-              summary: "The CA's external chain ends within 30 days, or has lapsed. Renew it with weft ca csr and weft ca install-chain."
+              summary: "The CA's external chain expires within 30 days, or has lapsed. Renew it with weft ca csr and weft ca install-chain."
           - exp_labels: {severity: warning, datacenter: lapsed}
             exp_annotations: *renew
       # Its remedy, a rotation, is refused under an external chain.

@@ -183,7 +183,7 @@ class Renewer:
             await self._save_order(schedule.mark_issued(entry, row, hosts, outcome.chain, key, now_ms))
             log.info("certificate issued", certificate=row.name)
             return
-        error = outcome.error or "the new certificate has ended already; check the servers' clocks"
+        error = outcome.error or "the new certificate has expired already; check the servers' clocks"
         if suspects := schedule.hosts_to_exclude(entry, row, hosts, outcome.blamed):
             row = schedule.exclude_hosts(row, hosts, suspects, error, outcome.retry_after_ms, now_ms)
         else:

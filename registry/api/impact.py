@@ -106,7 +106,7 @@ def surviving_credentials(call: Call, peer: str, accessor_id: str = "") -> Itera
         remedy = (
             f"run: weft acl token delete {accessor_id} --everything" if accessor_id else "see: weft doctor"
         )
-        yield f"credentials obtained with tokens from {peer} keep working: {shown}; to end them, {remedy}"
+        yield f"credentials obtained with tokens from {peer} keep working: {shown}; to revoke them, {remedy}"
 
 
 def of_ca_settings(state: State, new: CaSettings) -> Iterator[str]:
@@ -140,7 +140,7 @@ def check_ca_settings(state: State, new: CaSettings, now_ms: int) -> None:
     changed = replace(position, leaf_ttl_ms=new.leaf_ttl_ms)
     if position.has_external_chain and FALL_BACK.due_ms(changed) <= now_ms < FALL_BACK.due_ms(position):
         raise BadRequest(
-            f"with LeafCertTTL {ttl}, the CA's external chain ends too soon, and a self-signed root would "
+            f"with LeafCertTTL {ttl}, the CA's external chain expires too soon, and a self-signed root would "
             "replace it at once; first renew the chain, or drop it with `weft ca rotate --self-signed`"
         )
 

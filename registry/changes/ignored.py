@@ -285,7 +285,7 @@ def dropped_headers(state: State, entry: ServiceIntentions) -> Remarks:
             if header.name.lower().encode() in vouched:
                 yield (
                     path,
-                    f"never sees {header.name}: the authoriser sets it only after intentions have decided",
+                    f"never sees {header.name}: the authorizer sets it only after intentions have decided",
                 )
 
 

@@ -27,9 +27,9 @@ GRPC = "grpc"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExtAuthz:
-    service: str = text("Service", "The authoriser, a service of the mesh.", check=checks.service_name)
-    port: str = port_name("A named port of the authoriser.")
-    peer: str = text("Peer", "The peer that exports the authoriser.", check=check_peer_name)
+    service: str = text("Service", "The authorizer, a service of the mesh.", check=checks.service_name)
+    port: str = port_name("A named port of the authorizer.")
+    peer: str = text("Peer", "The peer that exports the authorizer.", check=check_peer_name)
     protocol: str = text("Protocol", "Envoy's ext_authz protocol; `http` by default.", choices=("http", GRPC))
     path_prefix: str = text(
         "PathPrefix", "For `http`: a prefix for the request's path.", check=checks.http_path
@@ -42,17 +42,17 @@ class ExtAuthz:
     )
     vouched_headers: tuple[str, ...] = texts(
         "AllowedResponseHeaders",
-        "Headers that the application gets from the authoriser, and never from the client.",
+        "Headers that the application gets from the authorizer, and never from the client.",
         check=checks.header_name,
         maximum=16,
     )
     context: Mapping[str, str] = text_map("ContextExtensions", "For `grpc`: metadata sent with each check.")
     timeout_ms: int = duration("Timeout", "Time limit for a check; 2s by default.", 60_000)
-    failure_mode_allow: bool = flag("FailureModeAllow", "Allows requests while the authoriser fails.")
+    failure_mode_allow: bool = flag("FailureModeAllow", "Allows requests while the authorizer fails.")
     status_on_error: int = integer(
-        "StatusOnError", "The response status if the authoriser fails; 503 by default.", 400, 599
+        "StatusOnError", "The response status if the authorizer fails; 503 by default.", 400, 599
     )
-    disabled: bool = flag("Disabled", "Exempts a rule or a port from the more general authoriser.")
+    disabled: bool = flag("Disabled", "Exempts a rule or a port from the more general authorizer.")
 
     @property
     def upstream(self) -> str:

@@ -297,7 +297,7 @@ class ApiGateway(Entry):
         1024 * 1024,
     )
     ext_authz: Annotated[ExtAuthz | None, LISTENERS] = ext_authz(
-        "An external authoriser for all requests to HTTP listeners."
+        "An external authorizer for all requests to HTTP listeners."
     )
     status: None = read_only("Status", "Reports whether the entry is in effect. Ignored in writes.")
 

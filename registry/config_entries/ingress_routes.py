@@ -175,7 +175,7 @@ class ServiceFilters(HeaderFilters):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Filters(ServiceFilters):
-    ext_authz: ExtAuthz | None = ext_authz("Replaces the gateway's authoriser.")
+    ext_authz: ExtAuthz | None = ext_authz("Replaces the gateway's authorizer.")
     redirect: RequestRedirect | None = nested(
         "RequestRedirect", RequestRedirect, "Answers with a redirect, in place of Services."
     )

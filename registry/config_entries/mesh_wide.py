@@ -105,7 +105,7 @@ _EXPORTS = Affects(SERVING | Proxies.MESH_GATEWAY, Calls.FROM_PEERS, Guards.EXPO
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestNormalization:
     disabled: Annotated[bool, _RAW_PATHS] = flag(
-        "InsecureDisablePathNormalization", "Sidecars authorise paths without normalising them."
+        "InsecureDisablePathNormalization", "Sidecars authorize paths without normalising them."
     )
     merge_slashes: bool = flag("MergeSlashes", "Treats `//` as `/`.")
     escaped_slashes: str = text(
@@ -123,7 +123,7 @@ class RequestNormalization:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IncomingHttp:
     normalization: RequestNormalization | None = nested(
-        "RequestNormalization", RequestNormalization, "How sidecars normalise paths before authorisation."
+        "RequestNormalization", RequestNormalization, "How sidecars normalise paths before authorization."
     )
 
 
@@ -237,7 +237,7 @@ class RemoteJwks:
     uri: str = text(
         "URI", "The key set's URL: https, or http on a loopback address.", maximum=2048, check=checks.url
     )
-    request_timeout_ms: int = integer("RequestTimeoutMs", "Time-out of a fetch; 1000 by default.", 0, 60_000)
+    request_timeout_ms: int = integer("RequestTimeoutMs", "Timeout of a fetch; 1000 by default.", 0, 60_000)
     cache_ms: int = duration("CacheDuration", "How long sidecars cache the keys; 5m by default.")
     retry: JwksRetryPolicy | None = nested("RetryPolicy", JwksRetryPolicy, "Retries of a failed fetch.")
     asynchronously: Annotated[bool, ignored("sidecars choose when to fetch")] = flag(

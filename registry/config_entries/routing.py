@@ -449,7 +449,7 @@ class ServiceResolver(Entry):
     failover: Annotated[Mapping[str, Failover], ROUTES] = object_map(
         "Failover",
         Failover,
-        "Fail-over targets per subset; `*` means any subset.",
+        "Failover targets per subset; `*` means any subset.",
         check=checks.subset_or_wildcard,
     )
     connect_timeout_ms: Annotated[int, AT_CALLERS] = duration(

@@ -302,7 +302,7 @@ class PortDefaults:
     proxy_protocol: Annotated[str, _PROXY_HEADER] = text(
         "ProxyProtocol", "Overrides the service's setting.", choices=PROXY_PROTOCOLS
     )
-    ext_authz: Annotated[ExtAuthz | None, _AUTHORIZER] = ext_authz("Replaces the service's authoriser.")
+    ext_authz: Annotated[ExtAuthz | None, _AUTHORIZER] = ext_authz("Replaces the service's authorizer.")
     max_inbound_requests: Annotated[int, AT_SIDECAR] = integer(
         "MaxInboundRequests",
         "Requests that each instance works on at once at this port. They do not count towards the "
@@ -374,14 +374,14 @@ class ServiceDefaults(Entry):
     )
     tcp_idle_timeout_ms: Annotated[int, _TCP_STREAMS] = duration(
         "TCPIdleTimeout",
-        "Ends a TCP connection to this service that has no data in either direction for so long; "
+        "Closes a TCP connection to this service that has no data in either direction for so long; "
         "no limit by default.",
     )
     keep_alive_timeout_ms: Annotated[int, CONNECTIONS] = duration(
         "KeepAliveTimeout",
         "How long this service's sidecars or gateways keep a connection to a sidecar that answers "
         f"nothing; 30s by default, and at least {SILENCE_MS_MIN // 1000}s. Streams to an HTTP/2 "
-        "application that answers no probe end after two thirds of it.",
+        "application that answers no probe close after two thirds of it.",
     )
     max_buffered_mb: Annotated[int, CONNECTIONS] = integer(
         "MaxBufferedMB",
@@ -415,7 +415,7 @@ class ServiceDefaults(Entry):
         choices=PROXY_PROTOCOLS,
     )
     ext_authz: Annotated[ExtAuthz | None, _AUTHORIZER] = ext_authz(
-        "An external authoriser for the requests that the intentions allow."
+        "An external authorizer for the requests that the intentions allow."
     )
     ports: Annotated[tuple[PortDefaults, ...], AT_BOTH_SIDES] = objects(
         "Ports", PortDefaults, "Settings of the service's named ports.", maximum=PORTS_MAX

@@ -77,10 +77,12 @@ def find_effect(
     losses = yield from entry_losses(states, keys, defaults)
     services = [finding.enforcer for finding in losses]
     for peer in _ended_peerings(states):
-        losses.append(AccessFinding(Level.STRICTER, "this ends all calls to and from", peer, right="peering"))
+        losses.append(
+            AccessFinding(Level.STRICTER, "this stops all calls to and from", peer, right="peering")
+        )
         services.append(ANY)
     tokens = [machine_token_name(node) for node, _ in _unlisted(states)]
-    text = "this takes off its machine's list"
+    text = "this takes off its machine's allowlist"
     losses += (_of_acl(text, f"{entry} on {node}") for node, entry in _unlisted(states))
     peers = list[str]()
     if rights:
@@ -89,7 +91,7 @@ def find_effect(
         tokens += narrowed
         ended = {old.accessor_id for old, new in changed_rows(states, TOKENS) if old and not new}
         for accessor in narrowed:
-            text = "this ends the token" if accessor in ended else "this takes rights from the token"
+            text = "this deletes the token" if accessor in ended else "this takes rights from the token"
             losses.append(_of_acl(text, accessor))
         losses += yield from _collect(_stranded_instances(states, rights, narrowed))
     revoked = yield from _collect(_revoked_services(states))
@@ -187,7 +189,7 @@ def _revoked_services(states: States) -> Iterator[str | None]:
 def _ended_instances(states: States) -> Iterator[AccessFinding | None]:
     for old, new in changed_rows(states, CREDENTIALS):
         if old and not new and get_instance(states.before, old.instance_key):
-            yield AccessFinding(Level.WARNING, "this ends the instance", old.instance_key, right="node")
+            yield AccessFinding(Level.WARNING, "this revokes the instance", old.instance_key, right="node")
         yield None
 
 

@@ -98,7 +98,7 @@ def unjudged_warnings(state: State, method: str, rules: Collection[BindingRule])
         named += f" and {len(accessors) - TOKENS_NAMED_MAX:,} more"
     return [
         f"logins from before 0.7.0 keep their rights, though their binding rule has changed: {named}; "
-        "to end one, run: weft acl token delete ACCESSOR"
+        "to revoke one, run: weft acl token delete ACCESSOR"
     ]
 
 

@@ -14,7 +14,7 @@ from .errors import InvalidDefinition
 def ineffective_in_json(proxy: Json) -> Iterator[str]:
     """`proxy` is a registration's `Proxy`, as the API shows it."""
     if proxy.get("EnvoyExtensions"):
-        yield "Proxy.EnvoyExtensions: has no effect; for an authoriser, set ExtAuthz in service-defaults"
+        yield "Proxy.EnvoyExtensions: has no effect; for an authorizer, set ExtAuthz in service-defaults"
     if proxy.get("MutualTLSMode") == "strict":
         yield "Proxy.MutualTLSMode: has no effect in a registration; set it in service-defaults"
     for key, text in dropped_limits(proxy.get("Config") or {}).items():

@@ -93,7 +93,7 @@ def parse_service(body: bytes, home: NodeRef, caller: Caller = UNRESTRICTED) -> 
     if not (name := either(read(_Named, raw), "Name", "Service")):
         raise InvalidDefinition("Missing service name")
     if caller.runs is None:  # or else the right depends on the instance's id and kind
-        caller.require("service", name, Access.WRITE)  # authorise before the costly parsing
+        caller.require("service", name, Access.WRITE)  # authorize before the costly parsing
     return _to_spec(read(ServiceDefinition, raw), home, "")
 
 

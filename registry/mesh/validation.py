@@ -70,7 +70,7 @@ def _check_service(entry: ServiceDefaults) -> None:
         ):
             is_exempt = authorizer.port and not port_authorizer(entry, authorizer.port)
             values.require(
-                is_exempt, "ExtAuthz: the authoriser would call itself; use another service or an exempt Port"
+                is_exempt, "ExtAuthz: the authorizer would call itself; use another service or an exempt Port"
             )
 
 

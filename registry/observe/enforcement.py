@@ -230,7 +230,7 @@ def _judge_peer(links: PeerLinks, link: PeerLink, revoked_at: int) -> Place | No
 
 def _judge_sharing_peer(links: PeerLinks, link: PeerLink, shared_at: int) -> Place | None:
     session = links.peer_state(link).open_session
-    advice = "to end that access now, run there: weft acl token block"
+    advice = "to revoke that access now, run there: weft acl token block"
     if session is None or session.outbox is None:
         return Place(
             PEER, link.name, f"it is not connected, and keeps its copy until its --max-stale; {advice}"

@@ -29,9 +29,9 @@ def denies_all(context: Context) -> bool:
     if context.proxy.proxy_protocol:
         why = "cannot send the client's address in a PROXY header"
     elif check.upstream and not (context.is_envoy and check.upstream in context.upstreams):
-        why = "cannot call this authoriser"
+        why = "cannot call this authorizer"
     elif CREDENTIALS.intersection(map(str.encode, check.vouched_headers)):
-        why = "cannot let an authoriser set Authorization or Cookie"
+        why = "cannot let an authorizer set Authorization or Cookie"
     if why:
         context.add_gap(f"service {context.proxy.service}", f"{why}, and denies all calls", denies=True)
     return bool(why)
@@ -61,11 +61,11 @@ def authorizer_settings(context: Context) -> list[core_pb2.TypedExtensionConfig]
     upstream = context.upstreams[check.upstream]
     timeout = duration(check.timeout_ms)
     if sum(len(route.splits) for route in upstream.routes) > 1:
-        context.add_gap(f"authoriser {check.upstream}", f"calls only {upstream.default_target}")
+        context.add_gap(f"authorizer {check.upstream}", f"calls only {upstream.default_target}")
     if check.failure_mode_allow:  # Envoy's filter cannot tell an outage from an error that a client provokes
         example = "a missing intention or a full circuit breaker" if check.grpc else "a full circuit breaker"
         gap = f"applies FailureModeAllow to every error, even {example}"
-        context.add_gap(f"authoriser {check.upstream}", gap)
+        context.add_gap(f"authorizer {check.upstream}", gap)
     config = ext_authz_pb2.ExtAuthz(
         failure_mode_allow=check.failure_mode_allow,
         status_on_error=type_pb2.HttpStatus(code=check.status_on_error),

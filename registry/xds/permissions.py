@@ -178,7 +178,7 @@ class _Translator:
         if match.methods and self.context.is_envoy:
             terms.append(Permission(header=method_matcher(match, ignore_case=in_doubt)))
         if match.query:
-            terms.append(self._fail_closed("authorise by query parameters", in_doubt))
+            terms.append(self._fail_closed("authorize by query parameters", in_doubt))
         return all_of(*terms)
 
     def match_jwt(self, requirement: pb.JwtRequirement, in_doubt: bool) -> Condition:

@@ -68,6 +68,6 @@ def describe_direct_response(routed: Routed) -> str:
 def _describe_authorizer(authorizer: ExtAuthz) -> str:
     otherwise = "passes" if authorizer.allows_on_failure else f"gets {authorizer.status_on_error}"
     return (
-        f"authoriser {authorizer.upstream} must allow it; "
+        f"authorizer {authorizer.upstream} must allow it; "
         f"without an answer in {authorizer.timeout_s:g} s, it {otherwise}"
     )

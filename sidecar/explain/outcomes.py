@@ -144,7 +144,7 @@ def _of_arrival(arrival: Json, otherwise: Outcome) -> Shares:
     for fault in arrival["Faults"]:  # each is drawn by itself, and the first abort or reset wins
         hit = left * fault["Percent"] / 100
         if late := hit * fault["TimedOutPercent"] / 100:
-            reason = f"fault {fault['Name']} delays it beyond the time-out of {arrival['TimeoutS']:g} s"
+            reason = f"fault {fault['Name']} delays it beyond the timeout of {arrival['TimeoutS']:g} s"
             yield Outcome(Kind.FAILED, reason, 504), late
             left -= late
         if fault["Abort"] or fault["Reset"]:

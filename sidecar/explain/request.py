@@ -302,7 +302,7 @@ class Explainer:
             fields = Request("GET", "/", ()).to_head(service).fields
             arrival = self._explain_inbound(asker.snapshot.identity, service, fields, port, asks_on=False)
             if not arrival.get("Allowed"):
-                yield f"the call to authoriser {name} may fail: {arrival.get('Unknown') or arrival['Reason']}"
+                yield f"the call to authorizer {name} may fail: {arrival.get('Unknown') or arrival['Reason']}"
 
     def _gateway_hint(self, service: str) -> str:
         try:

@@ -100,7 +100,7 @@ class FailureKind(Enum):
     STALE = ("stale", True)  # a kept-alive HTTP/1.1 connection broke before a byte of the answer
     CONNECTION_LOST = ("connection_lost", False)
     RESET = ("reset", False)  # RST_STREAM with any other code
-    TIMED_OUT = ("timed_out", False)  # the per-try time-out, not the request's deadline
+    TIMED_OUT = ("timed_out", False)  # the per-try timeout, not the request's deadline
     MALFORMED = ("malformed", False)  # the response breaks the protocol
 
     def __init__(self, label: str, unprocessed: bool) -> None:

@@ -143,11 +143,11 @@ class CheckingDownstream(Downstream):
 def _check_result(call: Exchange, check: _Check) -> CheckResult:
     is_down = call.http_status >= 500 or call.grpc_status in (UNAVAILABLE, DEADLINE_EXCEEDED)
     if call.reason == "denied":
-        return Failed("intentions deny this service's calls to the authoriser; allow them", is_down)
+        return Failed("intentions deny this service's calls to the authorizer; allow them", is_down)
     if call.reason:  # a sidecar has answered, not the authoriser
         return Failed(f"a proxy ended the call: {call.reason}", is_down and call.reason not in _OVER_LIMIT)
     if not check.fields or call.details.is_cut:
-        return Failed("the call was reset; check that Protocol fits the authoriser", is_down)
+        return Failed("the call was reset; check that Protocol fits the authorizer", is_down)
     if not check.authorizer.is_grpc:
         if call.grpc_status >= 0:
             return Failed('it speaks gRPC; set Protocol = "grpc"')

@@ -16,7 +16,7 @@ TCP_BYTES = CounterSpec(
 
 CUTS = CounterSpec(
     "weft_cuts",
-    "Connections and streams that the sidecar ended or refused, by reason. Ordinary denials and rate limits "
+    "Connections and streams that the sidecar closed or refused, by reason. Ordinary denials and rate limits "
     "do not count.",
     ("reason",),
 )
@@ -42,7 +42,7 @@ KEY_FETCHES = CounterSpec(
 
 AUTHORIZATIONS = CounterSpec(
     "weft_ext_authz_checks",
-    "Checks by an external authoriser: allowed, denied, failed or failed_open.",
+    "Checks by an external authorizer: allowed, denied, failed or failed_open.",
     ("authorizer", "result"),
 )
 FILTERED = CounterSpec(

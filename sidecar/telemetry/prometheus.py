@@ -28,7 +28,7 @@ _POOL_FIELDS: tuple[tuple[str, str, Kind, str], ...] = (
     ("ejections", "weft_ejections_total", "counter", "Instances ejected."),
     ("retries", "weft_retries_total", "counter", "Requests retried."),
     ("retries_over_budget", "weft_retries_over_budget_total", "counter", "Retries that the budget forbade."),
-    ("failovers", "weft_failovers_total", "counter", "Requests sent to a fail-over target."),
+    ("failovers", "weft_failovers_total", "counter", "Requests sent to a failover target."),
     ("connect_failures", "weft_connect_failures_total", "counter", "Connections to instances that failed."),
     ("ejected", "weft_ejected_instances", "gauge", "Instances currently ejected."),
     (
@@ -255,7 +255,7 @@ def _connection_metrics(telemetry: Telemetry) -> Iterator[Family]:
     yield Family(
         "weft_connections_refused_total",
         "counter",
-        "Connections ended by this proxy, by reason.",
+        "Connections closed by this proxy, by reason.",
         (*labels, "reason"),
         [((*key, reason), count) for key, series in rows for reason, count in series.refused.items()],
     )

@@ -121,7 +121,7 @@ def test_order_duplicates_and_strangers_do_not_matter():
 def test_chain_ends_with_its_first_certificate_to_expire_and_must_last():
     chain = chain_of(root={"life": 13 * DAY})
     assert chain_end(accept(chain)) == chain[2].not_valid_after_utc
-    with pytest.raises(ChainRefused, match=r"CN=Root.* ends too soon"):
+    with pytest.raises(ChainRefused, match=r"CN=Root.* expires too soon"):
         accept(chain_of(root={"life": 11 * DAY}))
 
 

@@ -51,8 +51,8 @@ async def weft(tmp_path, command_output):
 @pytest.mark.parametrize(
     ("strict", "lax", "words"),
     [
-        (checking(), checking(FailureModeAllow=True), "weakens or replaces the authoriser auth for orders"),
-        (checking(), checking(AllowedResponseHeaders=[]), "weakens or replaces the authoriser"),
+        (checking(), checking(FailureModeAllow=True), "weakens or replaces the authorizer auth for orders"),
+        (checking(), checking(AllowedResponseHeaders=[]), "weakens or replaces the authorizer"),
         (entry("intentions", JWT=asks(role="a")), entry("intentions", **JWT), "weakens or replaces the JWT"),
         (permitting(GET), permitting(GET, POST), "the permissions of web => orders"),
         (permitting(NO_ADMIN, GET), permitting(GET, NO_ADMIN), "the permissions of web => orders"),
@@ -101,7 +101,7 @@ async def test_loosening_access_restriction_warns_but_tightening_does_not(weft, 
 async def test_prune_reports_removed_ext_authz(weft):
     await weft("apply", "--owner", "a", checking())
     await weft("apply", "--owner", "a", PROVIDER)
-    assert "removes the authoriser auth" in await weft("apply", "--owner", "a", "--prune", PROVIDER)
+    assert "removes the authorizer auth" in await weft("apply", "--owner", "a", "--prune", PROVIDER)
 
 
 async def test_new_allow_intention_prints_note_not_warning(weft):

@@ -13,7 +13,7 @@ from tests.proving.record import Edge, Event, Record, Taken
 from tests.proving.scene import CALLER, EVERY_SCENE, Client
 
 SHARE_MAX = 0.01  # of an edge's calls; the differences of all steps add up, so none makes up for another
-NEW_LEADER = "The figures begin at"
+NEW_LEADER = "The metrics begin at"
 _ROUNDING_S = 1.0  # the graph gives its beginning in whole seconds
 _REPORT_S = 2.0  # a new leader's first report may have calls that are so old
 

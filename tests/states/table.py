@@ -134,7 +134,7 @@ def service_taken_off_the_list(ward):
     ward.back.run("weft machine token orders --out /etc/weft/services/orders.token")
     ward.back.run("systemctl restart weft-service@orders")
     ward.weft("machine remove back orders")
-    ward.follow(ward.names(ward.back, "a service that the machine's list lacks", has_token=False))
+    ward.follow(ward.names(ward.back, "a service that the machine's allowlist lacks", has_token=False))
 
 
 @state

@@ -329,7 +329,7 @@ def test_ended_session_clears_an_editor_and_its_dialog(tab, shop, enter):
     (token,) = (row for row in shop.api("GET", "acl/tokens") if row["SecretID"] == secret)
     expect(tab.locator("#account")).to_contain_text(token["AccessorID"][:8])
     shop.api("DELETE", f"acl/token/{token['AccessorID']}")
-    expect(tab.locator("main")).to_contain_text("Your session has ended")
+    expect(tab.locator("main")).to_contain_text("Your session is no longer valid")
     expect(tab.get_by_role("dialog")).to_have_count(0)
     assert "hunter2" not in tab.content()
     assert token["AccessorID"][:8] not in tab.content()

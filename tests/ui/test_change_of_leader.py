@@ -91,7 +91,7 @@ def test_page_says_where_the_figures_begin_and_calls_the_lost_past_unknown(tab, 
     expect(main).not_to_contain_text("No sidecar reported")
 
     button(tab, "Leave the past").click()
-    expect(main).to_contain_text(re.compile(r"The figures begin at \d\d:\d\d:\d\d, when this server started"))
+    expect(main).to_contain_text(re.compile(r"The metrics begin at \d\d:\d\d:\d\d, when this server started"))
     expect(tab.get_by_role("img", name="Requests").locator(".gap")).not_to_have_count(0)
     assert all(succeeds(port) for _ in range(CALLS))
     eventually(

@@ -57,7 +57,7 @@ def test_headline_of_explain_is_what_the_client_gets(tab, mesh):
 
         assert status(web, "slow") == 504
         assert (
-            headline(tab, mesh, "slow") == "failed with 504 fault lag delays it beyond the time-out of 0.2 s"
+            headline(tab, mesh, "slow") == "failed with 504 fault lag delays it beyond the timeout of 0.2 s"
         )
 
         with (

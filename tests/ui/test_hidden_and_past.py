@@ -199,7 +199,7 @@ def test_chart_of_a_service_takes_its_figures_and_links_along(tab, shop, enter):
     expect(window).to_have_value("30s")
     with tab.expect_request(re.compile(r"mesh/service/orders\?window=10s")):
         window.select_option("10s")
-    expect(tab.get_by_text(re.compile(r"^The figures count the calls between \d"))).to_be_visible()
+    expect(tab.get_by_text(re.compile(r"^The metrics count the calls between \d"))).to_be_visible()
     slider = tab.get_by_role("slider")
     expect(slider).to_be_enabled()
     slider.press("Home")
@@ -271,5 +271,5 @@ def test_stall_of_the_registry_is_drawn_as_steady_calls_or_a_gap(tab, shop, ente
         assert steps[1]["Incomplete"]
         enter(f"service?name=shipping&at={steps[1]['Time']}")
         expect(tab.get_by_role("img", name="Requests").locator(".gap")).not_to_have_count(0)
-        expect(tab.locator("main")).to_contain_text("may be missing, because a server stood still")
+        expect(tab.locator("main")).to_contain_text("may be missing, because a server stalled")
         expect(stat(tab, "State")).to_have_text("unknown")

@@ -212,7 +212,7 @@ def test_deleting_a_token_first_names_the_instances_that_it_revokes(server, tab)
     server.ok("PUT", f"/v1/operator/machine/{server.name}", {"Add": ["listed"]})
     visit(tab, f"access?id={made['AccessorID']}")
     click(tab, "Delete")
-    expect(tab.locator("dialog li")).to_have_text([re.compile("this ends .*/leaked$")])
+    expect(tab.locator("dialog li")).to_have_text([re.compile("this revokes .*/leaked$")])
     expect(tab.locator("dialog small")).to_have_text(re.compile("go on: .*/listed"))
     assert server.call("PUT", path, {"Name": "late"}, token=made["SecretID"])[0] == 200
     submit(tab, "Delete")
@@ -314,7 +314,7 @@ def test_a_manager_changes_which_services_a_machine_may_run(server, tab):
     assert server.call("PUT", path, {"Name": "cart"})[0] == 200
     click(tab, "Change the list")
     submit(tab, "Save", {"Services": "mail"})
-    expect(tab.locator("dialog [role=alert]")).to_contain_text(re.compile("ends the instance .*/cart"))
+    expect(tab.locator("dialog [role=alert]")).to_contain_text(re.compile("revokes the instance .*/cart"))
     assert "cart" in listed()
     submit(tab, "Save anyway")
     expect(tab.locator("#page")).not_to_contain_text("cart")
@@ -342,7 +342,7 @@ def test_ca_page_warns_before_end_of_external_chain_and_after_its_lapse(browser,
     ):
         install(server, company, partial(company.sign, days=29))
         visit(tab, "ca")
-        inspect(tab, "The external chain ends", "A self-signed root replaces it", "weft ca install-chain")
+        inspect(tab, "The external chain expires", "A self-signed root replaces it", "weft ca install-chain")
 
         install(server, company, partial(company.sign, days=31))
         visit(tab, "ca")

@@ -201,7 +201,7 @@ def test_chart_shows_data_gaps_and_slider_announces_each_step(tab, dev, ui):
     for key, spoken in (
         ("Home", "Requests 10/s, Failures 0%, p99 5 ms"),
         ("ArrowRight", "Requests 0/s, Failures –, p99 –"),
-        ("ArrowRight", "no figures"),
+        ("ArrowRight", "no metrics"),
     ):
         slider.press(key)
         expect(slider).to_have_attribute("aria-valuetext", re.compile(f"{spoken}$"))

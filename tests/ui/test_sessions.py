@@ -113,7 +113,7 @@ def test_expired_session_prompts_sign_in_and_jwt_login_works(site, tab):
     visit(tab, f"{site.urls['agent']}/ui/node?name=a1")
     sign_in(tab, token["SecretID"])
     site.ok("DELETE", f"/v1/acl/token/{token['AccessorID']}")
-    expect(tab.locator("main")).to_contain_text("Your session has ended")
+    expect(tab.locator("main")).to_contain_text("Your session is no longer valid")
     expect(tab.get_by_role("button", name="Sign out")).to_be_visible()
 
     tab.get_by_label("Token").fill(tokens.token({"iat": 1, "exp": 2**32}))

@@ -66,7 +66,7 @@ RESTART = "on vm1: systemctl restart weft-service@web"
         ("t", None, "has been deleted", [ADD, STORE, RESTART]),
         ("t", {"Description": "", "ExpandedPolicies": [FROM_INIT]}, "every service", [ADD, STORE]),
         (LOCAL, None, "of another machine", [ADD, STORE, RESTART]),
-        (LOCAL, {"Runs": {"Services": []}}, "the machine's list lacks", [ADD, RESTART]),
+        (LOCAL, {"Runs": {"Services": []}}, "the machine's allowlist lacks", [ADD, RESTART]),
     ],
 )
 def test_unit_with_a_wrong_token_gets_a_local_secret(sound, secret, answer, words, steps):

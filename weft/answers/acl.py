@@ -89,14 +89,15 @@ class Login(Person):
         Annotated[str, "What an OIDC provider calls the person. Only `Subject` identifies them."]
     ]
     BindingRules: Annotated[
-        list[str], "The ids of the rules that granted the token. It ends if one is deleted, or excludes it."
+        list[str],
+        "The ids of the rules that granted the token. It is deleted if one is deleted or excludes it.",
     ]
 
 
 class Runs(TypedDict):
     Node: str
     Entry: Annotated[str, "The service or gateway that the secret was made for."]
-    Services: Annotated[list[str], "That entry, if the machine's list has it."]
+    Services: Annotated[list[str], "That entry, if the machine's allowlist has it."]
     Instances: Annotated[dict[str, str], "For agents. The entry of each instance that a credential keeps."]
     ReadsCatalog: bool
     Generations: NotRequired[
@@ -163,8 +164,8 @@ class AuthMethod(TypedDict):
     MaxTokenTTL: NotRequired[
         Annotated[
             Duration,
-            "The life of its tokens. `0s` means no end, and is the default for `jwt`. For `oidc` the default "
-            "is 8 hours, but an update leaves a stored `0s`.",
+            "The life of its tokens. `0s` means no expiry, and is the default for `jwt`. For `oidc` the "
+            "default is 8 hours, but an update leaves a stored `0s`.",
         ]
     ]
     DefaultTokenTTL: NotRequired[

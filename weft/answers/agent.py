@@ -29,7 +29,7 @@ class LocalMachine(TypedDict):
     Node: str
     KeyFile: Annotated[str, "Whoever can read this file can make local secrets. Empty without a disk."]
     Instances: NotRequired[
-        Annotated[dict[str, str], "Only with a local secret. The list's entry for each instance here, by id."]
+        Annotated[dict[str, str], "Only with a local secret. Each local instance's allowlist entry, by id."]
     ]
     Generations: NotRequired[
         Annotated[dict[str, int], "Only with a local secret. The newest that was used here, by entry."]

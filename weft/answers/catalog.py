@@ -299,7 +299,7 @@ class PreparedQueryDNS(TypedDict):
 class PreparedQuery(TypedDict):
     ID: str
     Name: str
-    Session: Annotated[str, "The query ends with this session."]
+    Session: Annotated[str, "The query is deleted with this session."]
     Token: Annotated[str, "The secret of the token that runs the query. Answers hide it."]
     Template: PreparedQueryTemplate
     Service: PreparedQueryService

@@ -7,7 +7,7 @@ from .intentions import Effect, Preview
 
 
 class AcmeStatus(TypedDict):
-    NotAfter: NotRequired[Annotated[Time, "The end of an ACME certificate."]]
+    NotAfter: NotRequired[Annotated[Time, "When an ACME certificate expires."]]
     NextOrder: NotRequired[Time]
     SuggestedWindowStart: NotRequired[Annotated[Time, "When the authority asks for the renewal."]]
     SuggestedWindowEnd: NotRequired[Annotated[Time, "When the authority asks for the renewal."]]
@@ -209,7 +209,7 @@ class WriteEffect(TypedDict):
     Weakens: Annotated[list[str], "The guards that it removes or weakens."]
     Grants: Annotated[list[str], "Who gains access otherwise."]
     Takes: Annotated[list[str], "Who loses access."]
-    Ends: Annotated[list[str], "The instances and agents that it ends."]
+    Ends: Annotated[list[str], "The instances and agents that it revokes."]
     Remains: NotRequired[
         Annotated[list[str], "Why a new deny, or the deletion of an allow, blocks less than it seems to."]
     ]

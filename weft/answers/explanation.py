@@ -46,7 +46,7 @@ class Explanation(TypedDict):
     Relay: NotRequired[Annotated[Json, "The way through a mesh gateway."]]
     Tried: NotRequired[list[TriedRoute]]
     Route: NotRequired[
-        Annotated[Json | None, "The route that matches, with its time-outs, retries and mirrors."]
+        Annotated[Json | None, "The route that matches, with its timeouts, retries and mirrors."]
     ]
     Sides: NotRequired[Annotated[list[Json], "The shares of its split."]]
     SplitFrom: NotRequired[list[str]]

@@ -63,10 +63,10 @@ class Effect(Pair):
 
 
 class Coverage(TypedDict):
-    Since: Annotated[Time, "The period that the figures cover."]
-    Until: Annotated[Time, "The period that the figures cover."]
+    Since: Annotated[Time, "The period that the metrics cover."]
+    Until: Annotated[Time, "The period that the metrics cover."]
     LeftOut: Annotated[int, "The calls that are missing. It is 0 without `service:read` on all services."]
-    Notes: Annotated[list[str], "What else the figures lack."]
+    Notes: Annotated[list[str], "What else the metrics lack."]
 
 
 class Preview(TypedDict):
@@ -105,7 +105,7 @@ class LearnedIntentions(TypedDict):
         list[Json], Schema("ConfigEntry[]"), "They admit the callers that were seen, and deny all others."
     ]
     Calls: list[LearnedCall]
-    Failovers: NotRequired[Annotated[list[Pair], "Calls that a fail-over would make."]]
+    Failovers: NotRequired[Annotated[list[Pair], "Calls that a failover would make."]]
     Methods: NotRequired[list[LearnedMethods]]
     Unused: Annotated[list[Pair], "Intentions without a call."]
     Notes: list[str]

@@ -184,7 +184,7 @@ class JoinToken(TypedDict):
     Node: str
     NodePrefix: str
     Description: str
-    Services: Annotated[list[str], "The list that a machine gets by joining."]
+    Services: Annotated[list[str], "The allowlist that a machine gets by joining."]
     RedeemedBy: Annotated[str, "The node that has used it."]
     Reusable: bool
     Server: bool
@@ -345,4 +345,4 @@ class MachineChange(Machine):
     Changed: bool
     Revoked: Annotated[list[str], "The keys of the instances that were deregistered."]
     WorkingTokens: Annotated[list[str], "The accessor ids of the tokens with which those can register again."]
-    Unknown: Annotated[list[str], "The names of `Remove` that the list has not had lately."]
+    Unknown: Annotated[list[str], "The names of `Remove` that the allowlist has not had lately."]

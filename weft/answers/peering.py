@@ -40,7 +40,7 @@ class Stream(TypedDict):
     ChangesUnacknowledged: int | None
     HasActiveRoot: Annotated[bool, "The peer has acknowledged this cluster's active root."]
     Gateways: Annotated[int, "The peer's healthy mesh gateways."]
-    TokenExpirationTime: Annotated[Time | None, "The end of an unused token."]
+    TokenExpirationTime: Annotated[Time | None, "When an unused token expires."]
     Version: NotRequired[Annotated[str, "The Weft version of the peer's leader, if it has named one."]]
 
 

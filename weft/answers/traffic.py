@@ -58,7 +58,7 @@ class Window(Coverage):
     Window: Duration
     Live: Annotated[bool, "The window ends now."]
     Measured: Annotated[bool, "The leader has most reports of the window, so what has no calls was idle."]
-    Incomplete: Annotated[bool, "Reports of the window may be missing, as after a server stood still."]
+    Incomplete: Annotated[bool, "Reports of the window may be missing, as after a server stalled."]
     HistorySince: Annotated[Time | None, "The range for `at`."]
     HistoryUntil: Annotated[Time | None, "The range for `at`."]
     ReportSeconds: Annotated[float, "How often the sidecars report."]
@@ -113,7 +113,7 @@ class Verdict(TypedDict):
 
 class Edge(Pair, Figures, Verdict):
     Forbidden: Annotated[
-        int, "The calls that succeeded although the intentions forbid them. They are in no other figure."
+        int, "The calls that succeeded although the intentions forbid them. They are in no other metric."
     ]
 
 
@@ -379,7 +379,7 @@ class CanaryFigures(TypedDict):
 
 
 class LiveCanary(CanaryFigures):
-    """The new version's figures in the current step."""
+    """The new version's metrics in the current step."""
 
     Waiting: int
     Old: NotRequired[CanaryFigures]

@@ -126,7 +126,7 @@ class Authorizer(Guard):
         )
 
     def __str__(self) -> str:
-        return f"the authoriser {self.message.upstream}"
+        return f"the authorizer {self.message.upstream}"
 
 
 @dataclass(frozen=True)

@@ -55,7 +55,7 @@ _OPTIONS: tuple[tuple[str, Any], ...] = (
     # A registry that vanished without a FIN is noticed within 15 s.
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 5_000),
-    ("grpc.http2.ping_timeout_ms", 5_000),  # newer gRPC's keep-alive time-out; 60 s by default
+    ("grpc.http2.ping_timeout_ms", 5_000),  # newer gRPC's keep-alive timeout; 60 s by default
     ("grpc.http2.max_pings_without_data", 0),
     # `renewal.backoff_s` sets the pause between attempts. gRPC's own back-off must not add to it.
     ("grpc.initial_reconnect_backoff_ms", 100),

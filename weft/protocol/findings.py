@@ -10,7 +10,7 @@ COUNT_MAX = 2**53  # the largest exact JSON integer
 class Kind(StrEnum):
     """What a finding counts in `bad` of its `calls`, unless a comment says otherwise."""
 
-    FAILED = "failed"  # with time-outs, and calls that their caller gave up
+    FAILED = "failed"  # with timeouts, and calls that their caller gave up
     REJECTED = "rejected"  # a 4xx, or a gRPC status that blames the request
     UNANSWERED = "unanswered"  # cancelled before any response
     ABANDONED = "abandoned"  # cancelled after their response had begun

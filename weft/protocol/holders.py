@@ -47,7 +47,7 @@ def from_headers(headers: Mapping[str, str]) -> Holders | None:
 def refusal_of_deletion(accessor: str, obtained: list[str], agent: str) -> tuple[list[str], list[str], str]:
     """Returns the findings, the facts of their id and another way, for a token's deletion that ends these."""
     findings = [f"this stops all updates from the agent of {agent}"] if agent else []
-    findings += (f"this ends {name}" for name in obtained)
+    findings += (f"this revokes {name}" for name in obtained)
     other_way = "After a leak, add --revoke-credentials. To delete only the token, add --keep-credentials"
     if agent:
         other_way = f"To remove the machine, run: weft operator remove-agent {agent}"

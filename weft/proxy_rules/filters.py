@@ -13,9 +13,9 @@ _ERRORS = {*range(400, 432), *range(500, 512)} - {418, 419, 420, 425, 427, 430, 
 
 
 def check_ext_authz(authorizer: pb.ExtAuthz) -> None:
-    values.check_name("an authoriser", authorizer.upstream)
+    values.check_name("an authorizer", authorizer.upstream)
     check_rewrite(authorizer.path_prefix)
-    require(0 < authorizer.timeout_ms <= DAY_MS, "an authoriser's time-out must be between 1ms and 24h")
+    require(0 < authorizer.timeout_ms <= DAY_MS, "an authorizer's timeout must be between 1ms and 24h")
     require(
         authorizer.status_on_error in _ERRORS,
         f"{authorizer.status_on_error} is not a known error status; use 403 or 503",
@@ -25,7 +25,7 @@ def check_ext_authz(authorizer: pb.ExtAuthz) -> None:
         check_editable(name)
         require("*" not in name, f"{name!r}: wildcards are not allowed; name each header")
     for name in authorizer.vouched_headers:
-        require(name.encode() not in {*FORWARDED, b"content-type"}, f"an authoriser may not set {name!r}")
+        require(name.encode() not in {*FORWARDED, b"content-type"}, f"an authorizer may not set {name!r}")
 
 
 def authorizers_of(intentions: pb.Intentions) -> set[str]:

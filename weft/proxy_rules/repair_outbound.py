@@ -69,7 +69,7 @@ class Outbound:
                 setattr(target, field, getattr(identity, field))
 
     def _repair_failover(self, resource: pb.Resource) -> None:
-        where = f"{resource.name}: fail-over"
+        where = f"{resource.name}: failover"
         self._report.drop_invalid(where, resource.target.failover, self._require_targets)
 
     def _has_target(self, target_id: str) -> bool:

@@ -66,7 +66,7 @@ def check_identity(name: str, target: pb.Target, endpoints: pb.Endpoints) -> Non
 def check_settings(target: pb.Target) -> None:
     """Checks everything except the target's identity."""
     values.check_enum("balance", target.balance, pb.Target.Balance.values())
-    check_count("fail-over targets", target.failover, FAILOVER_MAX)
+    check_count("failover targets", target.failover, FAILOVER_MAX)
     check_hash(target.hash)
     check_max(target, ring_size_max=RING_SIZE_MAX, choice_count=CHOICES_MAX, panic_percent=PERCENT_MAX)
     minimum = target.ring_size_min or RING_SIZE_DEFAULT

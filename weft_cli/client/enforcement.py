@@ -52,7 +52,7 @@ class _Outcome:
         if self.has_remaining_access:
             raise click.ClickException("the change is stored, but access may remain; see above")
         if self.is_unconfirmed:
-            text = "stored, but not confirmed; mend what is named above, or pass --no-require-enforced"
+            text = "stored, but not confirmed; fix what is named above, or pass --no-require-enforced"
             if remedies := "; ".join(list(self.remedies)[:REMEDIES_MAX]):
                 text += f". To remove what is gone for good: {remedies}"
             raise NotConfirmed(text)

@@ -15,7 +15,7 @@ credentials_option = click.option(
     "revokes",
     default=None,
     allow_from_autoenv=False,
-    help="End the instances and certificates that depend on the tokens, or let them run.",
+    help="Revoke the instances and certificates that depend on the tokens, or let them run.",
 )
 
 

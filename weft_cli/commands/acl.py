@@ -66,7 +66,7 @@ def bootstrap(api: ApiClient, form: str) -> None:
 
 @command.group()
 def token() -> None:
-    """Manage tokens, which authorise API requests."""
+    """Manage tokens, which authorize API requests."""
 
 
 @token.command("create")
@@ -201,7 +201,7 @@ def token_update(api: ApiClient, form: str, accessor: str, description: str | No
     "--everything",
     is_flag=True,
     allow_from_autoenv=False,
-    help="Also end credentials and sessions, block imported tokens, and fail if any access survives.",
+    help="Also revoke credentials and sessions, block imported tokens, and fail if any access survives.",
 )
 @accept_option(
     lambda value: "" if value in ACCEPTABLE else id_error(value),
@@ -223,8 +223,8 @@ def token_delete(
     """Delete a token, and revoke what it has obtained.
 
     While instances or certificates depend on the token, the command names them and deletes nothing, unless a
-    flag decides. An instance whose service is on its machine's list depends on no token. A token that has
-    expired or logged out can be revoked too. If the token is shared, the command fails unless each peer
+    flag decides. An instance whose service is on its machine's allowlist depends on no token. A token that
+    has expired or logged out can be revoked too. If the token is shared, the command fails unless each peer
     confirms the deletion.
 
     To revoke a person in all clusters, and learn what survives:

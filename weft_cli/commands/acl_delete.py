@@ -115,11 +115,11 @@ def _warn_of_survivors(rows: list[HeldToken], holdings: Holdings, selection: str
     remedy = f"weft acl token delete {selection} --everything"
     texts = [survivor.text for survivor in survivors.made_by_holder("", holdings)]
     if count := sum(len(row["Sessions"]) for row in rows):
-        texts.append(f"sessions that keep their locks: {count}; to end them: {remedy}")
+        texts.append(f"sessions that keep their locks: {count}; to destroy them: {remedy}")
     if peers := [row["Name"] for row in holdings["Peers"] if row["MayHold"]]:
         texts.append(
-            f"credentials obtained in {', '.join(peers)} are not listed, and keep working; to end them, run "
-            f"there: {remedy}"
+            f"credentials obtained in {', '.join(peers)} are not listed, and keep working; to revoke them, "
+            f"run there: {remedy}"
         )
     for text in texts:
         say(f"warning: {text}", err=True)

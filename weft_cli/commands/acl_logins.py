@@ -370,7 +370,7 @@ def rule_read(api: ApiClient, form: str, rule_id: str) -> None:
 def rule_update(api: ApiClient, form: str, rule_id: str, **params: str | None) -> None:
     """Change the given fields of a binding rule, and keep the others.
 
-    The tokens to which it no longer grants the same end.
+    The tokens to which it no longer grants the same are deleted.
     """
     fields: Json = {name.title().replace("_", ""): value for name, value in params.items()}
     if params["selector"] is not None:
@@ -386,7 +386,7 @@ def rule_update(api: ApiClient, form: str, rule_id: str, **params: str | None) -
 @api_options
 @takes_format
 def rule_delete(api: ApiClient, form: str, rule_id: str) -> None:
-    """Delete a binding rule. The tokens to which it has granted something end."""
+    """Delete a binding rule. The tokens to which it has granted something are deleted."""
     has_changed = delete_once(api, "binding-rule", rule_id)
     show_write(form, {"ID": rule_id}, f"Deleted: binding rule {rule_id}", has_changed=has_changed)
 

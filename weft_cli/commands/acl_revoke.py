@@ -61,10 +61,10 @@ class Revocation:
             return
         for token in self.latest["Tokens"]:
             if imported or "@" not in token["AccessorID"]:
-                with self._recording_failure(f"could not end token {token['AccessorID']}"):
+                with self._recording_failure(f"could not revoke token {token['AccessorID']}"):
                     self._end_token(token)
                 for session in token["Sessions"]:
-                    with self._recording_failure(f"could not end session {session}"):
+                    with self._recording_failure(f"could not destroy session {session}"):
                         self.api.call("PUT", f"/v1/session/destroy/{session}")
                         self.ended["Sessions"].append(session)
 
@@ -250,9 +250,9 @@ def _format_ended(cluster: Revocation) -> list[str]:
         "Deleted": "deleted token",
         "Blocked": "blocked token",
         "Credentials": "revoked",
-        "Sessions": "ended session",
+        "Sessions": "destroyed session",
     }
     if cluster.before and not cluster.has_match:
         return [f"{cluster.name}: nothing matched {cluster.holder}"]
     lines = [f"{cluster.name}: {verbs[key]} {name}" for key, names in cluster.ended.items() for name in names]
-    return lines or [f"{cluster.name}: {'nothing was ended' if cluster.before else 'no answer'}"]
+    return lines or [f"{cluster.name}: {'nothing was revoked' if cluster.before else 'no answer'}"]

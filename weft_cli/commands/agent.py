@@ -175,7 +175,7 @@ def _parse_servers(
     type=click.Choice(["allow", "deny", "extend-cache", "async-cache"]),
     default="extend-cache",
     show_default=True,
-    help="How the agent authorises requests while no server is reachable. allow gives each request the "
+    help="How the agent authorizes requests while no server is reachable. allow gives each request the "
     "rights of the default policy allow. deny refuses all requests. extend-cache uses a token's cached "
     "permissions. async-cache does too, and never waits for a server if the token is cached.",
 )

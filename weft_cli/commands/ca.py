@@ -129,7 +129,7 @@ def install_chain(api: ApiClient, form: str, files: tuple[str, ...]) -> None:
         "Installed the chain." if response["Changed"] else "This chain is installed already.",
         f"Active root: {response['ActiveRootID']}",
         *(f"{name}: {printable(chain[name])}" for name in ("Subject", "Issuer", "Root")),
-        f"The chain ends at {chain['NotAfter']}",
+        f"The chain expires at {chain['NotAfter']}",
     )
 
 

@@ -110,7 +110,7 @@ def envoy(api: ApiClient, arguments: tuple[str, ...], **params: Any) -> None:
 
     The command builds Envoy's bootstrap and then execs Envoy. Envoy gets its configuration and certificates
     from the local agent. The token needs service:write on the service. Root needs none for a service on this
-    machine's list.
+    machine's allowlist.
     """
     from registry.ads.bootstrap import envoy_bootstrap
 

@@ -122,9 +122,9 @@ def command(
     --unit adds a drop-in to the program's unit. The command never starts or restarts that unit. If it has a
     User= other than root, only that user and root may connect to a new instance's upstreams.
 
-    A service on this machine's list needs no token. It gets its local secret, also in place of a token that
-    it has. Any other service keeps its token unless you give one. A token that expires or can create tokens
-    is never stored. In place of the latter, a service gets a new token with only its identity.
+    A service on this machine's allowlist needs no token. It gets its local secret, also in place of a token
+    that it has. Any other service keeps its token unless you give one. A token that expires or can create
+    tokens is never stored. In place of the latter, a service gets a new token with only its identity.
     """
     validate_service_name(service, "NAME")
     unit = None if unit is None else parse_unit_name(unit)

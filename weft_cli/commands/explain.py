@@ -60,7 +60,7 @@ def command(
 ) -> None:
     """Show how the mesh would handle a request from SOURCE to its upstream DESTINATION.
 
-    For the caller, the output shows the matching route, the split, the instances, time-outs and retries. It
+    For the caller, the output shows the matching route, the split, the instances, timeouts and retries. It
     says why earlier routes do not match and why instances are left out. For the destination, it shows the
     deciding intention, rate limits and faults. Each step names its config entry.
 
@@ -70,7 +70,7 @@ def command(
 
     Each instance is preferred, avoided or excluded, and the output says why. The registry excludes an
     instance. The other two come from the last reports of all sidecars of SOURCE, and need a leader. These
-    reports do not change the shares and fail-overs shown. The output also names the instances that SOURCE has
+    reports do not change the shares and failovers shown. The output also names the instances that SOURCE has
     failed to connect to, and those whose sidecar has not reached its application in the last 30 s.
 
     Write NAME@PEER for a service of a peered cluster. If DESTINATION is such a service, the output also shows

@@ -70,7 +70,7 @@ def command() -> None:
     Each command registers one replica, serves until SIGTERM or Ctrl-C, drains, and deregisters. Each option
     is also read from the environment: WEFT_SERVICE, WEFT_PORT, and so on.
 
-    Root needs no token for a gateway on this machine's list; see `weft machine`.
+    Root needs no token for a gateway on this machine's allowlist; see `weft machine`.
     """
 
 
@@ -209,7 +209,7 @@ def renew(api: ApiClient, form: str, name: str, timeout_s: float) -> None:
 @takes_format
 @api_options
 def token(api: ApiClient, form: str, role: str, service: str, is_api: bool, out: Path | None) -> None:
-    """Create a token for a gateway that is not on its machine's list. Its replicas may share it.
+    """Create a token for a gateway that is not on its machine's allowlist. Its replicas may share it.
 
     The token may register this gateway and read the catalog. The command needs `acl = "write"`.
     """

@@ -62,7 +62,7 @@ def command(api: ApiClient, service: str, window: str, at: str, watch: bool, for
 
     Each line under a caller is a destination. It shows requests per second, the shares of errors and of
     given-up calls, and p50 and p99 latency. Open connections and their bytes are below it. Lines with ∙ are
-    the subsets of a split, or the targets of a fail-over. orders@west is the service orders of the peer west.
+    the subsets of a split, or the targets of a failover. orders@west is the service orders of the peer west.
 
     These count as errors: HTTP 5xx; gRPC UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and
     DATA_LOSS; and requests that were cut off. A call is given up if its caller waits for an answer and then

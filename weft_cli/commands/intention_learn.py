@@ -102,7 +102,7 @@ def learn(
         + (f", {call['Audited']:,} in audit mode" if call["Audited"] else "")
         for call in learned["Calls"]
     ]
-    calls += (f"{_pair(failover)}: at a fail-over" for failover in failovers)
+    calls += (f"{_pair(failover)}: at a failover" for failover in failovers)
     unused = map(_pair, learned["Unused"])
     review = f"Review the files, then run: weft apply {quote(str(directory))} --strict --watch 2m"
     show_result(

@@ -38,8 +38,8 @@ _services_argument = click.argument("services", nargs=-1, metavar="[SERVICE...]"
 def command() -> None:
     """Manage the services that each machine may run.
 
-    Root on a machine runs the services and gateways on its list without a token. A machine gets its first
-    list from `weft join-token create --service`.
+    Root on a machine runs the services and gateways on its allowlist without a token. A machine gets its
+    first allowlist from `weft join-token create --service`.
     """
 
 
@@ -84,18 +84,18 @@ def add(api: ApiClient, form: str, node: str, services: tuple[str, ...], gateway
 def remove(
     api: ApiClient, form: str, node: str, services: tuple[str, ...], gateways: tuple[str, ...]
 ) -> None:
-    """Take services or gateways off the list of NODE, and revoke their instances there.
+    """Take services or gateways off the allowlist of NODE, and revoke their instances there.
 
     Their open calls fail, so run `weft disable` on NODE first unless you distrust it. Their local secrets end
     for good. The command needs `acl = "write"`. A repeat prints the line `unchanged`. It exits with 1 if a
-    name was not on the list lately, or if an instance has a token with which it registers again.
+    name was not on the allowlist lately, or if an instance has a token with which it registers again.
     """
     change = _change(api, form, node, {"Remove": _require_entries(services, gateways)})
     if tokens := change["WorkingTokens"]:
         commands = "; ".join(f"weft acl token delete --revoke-credentials {token}" for token in tokens)
         raise click.ClickException(
             f"the list has changed, but these instances have a token of their own, and register again; to "
-            f"end them, and all else that the token has obtained: {commands}"
+            f"revoke them, and all else that the token has obtained: {commands}"
         )
     if unknown := change.get("Unknown"):
         raise click.ClickException(
@@ -127,10 +127,10 @@ def token(
     user: str | None,
     out: Path | None,
 ) -> None:
-    """Give out the local secret of one service or gateway on this machine's list. Needs root, and no token.
+    """Give out the local secret of a service or gateway on this machine's allowlist. Needs root, no token.
 
-    The secret is used like a token, but works only on this machine, and only while the list has the service.
-    It runs instances of the service here, and reads services and nodes.
+    The secret is used like a token, but works only on this machine, and only while the allowlist has the
+    service. It runs instances of the service here, and reads services and nodes.
 
     \b
       weft machine token orders --user deploy

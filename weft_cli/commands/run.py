@@ -118,7 +118,8 @@ def command(api: ApiClient, service: str | None, application: tuple[str, ...], *
     As root, the command first closes each --port to other machines. Where it cannot, the start fails if the
     application listens beyond loopback. Neither applies to a --public-port, or with `weft dev`.
 
-    Root needs no token for a service on this machine's list, nor does a user of `weft machine token --user`.
+    Root needs no token for a service on this machine's allowlist, nor does a user of
+    `weft machine token --user`.
 
     On SIGTERM or Ctrl-C, the command drains the instance, stops the application and deregisters the instance.
     If the application exits, the command stops the sidecar and exits with the application's exit code.

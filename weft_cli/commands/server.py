@@ -44,10 +44,16 @@ if TYPE_CHECKING:
 SERVER_PORT = 8300
 EPILOG = """
 \b
-Three servers. The first creates the keys. Copy its DIR/keys/servers.join to the others:
+To set up a cluster, use `weft join`, which runs this command as a systemd unit.
+The first server creates the keys. Each further one joins with a token of its own:
+  weft join --init 10.0.0.1
+  weft join-token create --server > server.token; chmod 600 server.token
+  weft join --as-server 10.0.0.1 --token-file server.token
+
+\b
+Without systemd, as in a container:
   weft server --data-dir /var/lib/weft --bind 10.0.0.1 --init
-  weft server --data-dir /var/lib/weft --bind 10.0.0.2 --join-file servers.join
-  weft server --data-dir /var/lib/weft --bind 10.0.0.3 --join-file servers.join
+  weft server --data-dir /var/lib/weft --bind 10.0.0.2 --join-file server.token
 
 \b
 With your own certificates and keys. Each server names the other two with --retry-join:

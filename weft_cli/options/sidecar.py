@@ -64,7 +64,7 @@ _OPTIONS = (
         default="30s",
         show_default=True,
         metavar="DURATION",
-        help="How long open streams may run after SIGTERM. A second signal ends them at once.",
+        help="How long open streams may run after SIGTERM. A second signal closes them at once.",
     ),
     click.option(
         "--ready-file",

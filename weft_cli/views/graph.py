@@ -123,7 +123,7 @@ def tree_lines(graph: Graph) -> list[Line]:
     quiet = [name for name in services if name not in outgoing and name not in called]
     unknown = [name for name in quiet if services[name].get("State") == "unknown"]
     idle = [name for name in quiet if services[name].get("State") != "unknown"]
-    for title, names in ("no calls", idle), ("no figures", unknown):
+    for title, names in ("no calls", idle), ("no metrics", unknown):
         if names:
             tree.append(Line(f"{title}: {', '.join(names)}", style="dim"))
     return tree

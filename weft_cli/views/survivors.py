@@ -96,7 +96,7 @@ def _describe_made(row: MadeObject) -> str:
             remedy = f"peering delete {name}"
         case other:  # from a newer server
             return f"the {other} {name}{about} that they made exists"
-    return f"{what}; to end it: weft {remedy}"
+    return f"{what}; to revoke it: weft {remedy}"
 
 
 def beyond_tokens(cluster: str, before: Holdings, after: Holdings) -> Iterator[Survivor]:
@@ -110,7 +110,7 @@ def beyond_tokens(cluster: str, before: Holdings, after: Holdings) -> Iterator[S
         _, node, instance_id = key.split("/", 2) if "/" in key else ("", "NODE", "ID")
         text = (
             f"the instance {key} that they registered belongs to its machine, and they may have its "
-            f"credential; to end it, run on {node}: weft services deregister {quote(instance_id)}"
+            f"credential; to deregister it, run on {node}: weft services deregister {quote(instance_id)}"
         )
         yield Survivor(Kind.MADE, cluster, text)
     if any(token["ReadsSecrets"] for token in before["Tokens"]):

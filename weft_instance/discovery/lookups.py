@@ -249,7 +249,7 @@ class Lookups:
             ):
                 event = "an instance names a port that it has not declared, so calls to that port are refused"
                 self._warn_once(event, upstream, f"give the port of {keys[0][:128]} to its --port")
-        event = "the application filters instances, but a route, split or fail-over decides before its filter"
+        event = "the application filters instances, but a route, split or failover decides before its filter"
         if _only(reading.query, _FILTERS) and "@" not in upstream and not self._warned.get((event, upstream)):
             chain = await self._relay.ask(reading.supervisor, "GET", CHAIN + upstream, reading.scope(""))
             if chain.is_ok and answers.is_rerouted(_body_of(chain)["Chain"]):

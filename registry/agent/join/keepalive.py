@@ -263,7 +263,7 @@ class KeepAlive:
                     failures = 0  # the agent chose to reconnect, which is no failure
                     warned = set()
                     continue
-                raise ServersUnreachable(f"{channel.address} ended the agent's lease")
+                raise ServersUnreachable(f"{channel.address} closed the agent's lease stream")
             except WeftError as error:
                 failures = 1 if self.lease_server else failures + 1
                 self._must_announce_exit &= failures <= len(self.membership.agent_addresses)
@@ -334,7 +334,7 @@ class KeepAlive:
         except TimeoutError:
             raise ServersUnreachable(f"{channel.address} does not answer") from None
         except asyncio.InvalidStateError:  # grpc raises it on a write to a stream that has ended
-            raise ServersUnreachable(f"{channel.address} ended the agent's lease") from None
+            raise ServersUnreachable(f"{channel.address} closed the agent's lease stream") from None
         finally:
             call.cancel()
 

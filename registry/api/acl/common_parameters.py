@@ -15,9 +15,9 @@ POLICY = parameters.text("policy", "Only those with the policy of this id.")
 IMPORTED = parameters.boolean("imported", "Also list those that peers share with this cluster.")
 CREDENTIALS = parameters.choice(
     "credentials",
-    "What else ends, even if a token has ended already. `held`, the default: its certificates, and those "
+    "What else is revoked, even if a token is gone already. `held`, the default: its certificates, and those "
     "of its instances that hold a credential. `revoke`: also its other instances. `keep`: nothing. "
-    "With `effect`, the default is `revoke`, but needs `accept` if that ends anything.",
+    "With `effect`, the default is `revoke`, but needs `accept` if that revokes anything.",
     "held",
     "revoke",
     "keep",

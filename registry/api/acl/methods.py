@@ -135,7 +135,7 @@ async def list_rules(call: Call) -> Reply:
 async def create_rule(call: Call, body: bodies.BindingRuleBody) -> Reply:
     """Create a binding rule.
 
-    If it binds a policy with a `deny`, the tokens that it matches end, as if they had expired.
+    If it binds a policy with a `deny`, the tokens that it matches are deleted, as if they had expired.
     """
     row = bodies.to_binding_rule(body)
     if row.id:
@@ -153,7 +153,7 @@ async def read_rule(call: Call) -> Reply:
 async def update_rule(call: Call, body: bodies.BindingRuleBody) -> Reply:
     """Update a binding rule.
 
-    The tokens to which it no longer grants the same end, as if they had expired.
+    The tokens to which it no longer grants the same are deleted, as if they had expired.
     """
     rule_id = call.require_name("Missing binding rule ID")
     row = bodies.to_binding_rule(body)
@@ -172,7 +172,7 @@ async def update_rule(call: Call, body: bodies.BindingRuleBody) -> Reply:
 async def delete_rule(call: Call) -> Reply:
     """Delete a binding rule.
 
-    The tokens to which it has granted something end, as if they had expired.
+    The tokens to which it has granted something are deleted, as if they had expired.
     """
     rule = latest_state(call)[BINDING_RULES].get((call.require_name("Missing binding rule ID"),))
     if rule is None:

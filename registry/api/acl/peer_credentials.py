@@ -43,7 +43,7 @@ def describe_deletion(call: Call, peer: str) -> list[str]:
 def _ends(call: Call, peer: str) -> tuple[list[str], list[str]]:
     """Returns the findings, and the facts of their id."""
     names = sorted({name for names in obtained_by_peer(latest_state(call), peer).values() for name in names})
-    findings = [f"this ends {name}" for name in names]
+    findings = [f"this revokes {name}" for name in names]
     if names and not call.caller.may.allows("acl", "", Access.WRITE):
-        findings = [f"this ends instances or certificates that the tokens of {peer} have obtained"]
+        findings = [f"this revokes instances or certificates that the tokens of {peer} have obtained"]
     return findings, [peer, *names]

@@ -80,7 +80,9 @@ _ROLE = parameters.text("role", "Only tokens with the role of this id.")
 _SERVICE = parameters.text("servicename", "Only tokens with this service identity. It excludes `authmethod`.")
 _SUBJECT = parameters.text("subject", "Only tokens from logins of this subject.")
 _RULE = parameters.text("bindingrule", "Only tokens from the binding rule with this id.")
-_ENDED = parameters.boolean("ended", "Also list the ended tokens of logins whose credentials still work.")
+_ENDED = parameters.boolean(
+    "ended", "Also list the expired or deleted tokens of logins whose credentials still work."
+)
 _FILTERS = (POLICY, _ROLE, AUTH_METHOD, _SERVICE, _SUBJECT, _RULE, IMPORTED, _ENDED)
 _EXPANDED = parameters.flag("expanded", "Add the token's policies and roles in full.")
 _OBTAINED = tuple(

@@ -37,7 +37,7 @@ class ConnectionRequest(TypedDict):
     Rights("`service:write` on the target"),
 )
 async def authorize(call: Call, body: ConnectionRequest) -> Reply:
-    """Authorise a connection.
+    """Authorize a connection.
 
     An intention with `Permissions` counts as a denial.
     """

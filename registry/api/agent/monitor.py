@@ -51,7 +51,7 @@ def _read_seconds(query: Query, name: str) -> float:
 
 ROUTES = Routes("agent")
 _SECONDS = parameters.Parameter(
-    "seconds", "End the stream after this time, a day at most.", float, _read_seconds
+    "seconds", "Close the stream after this time, a day at most.", float, _read_seconds
 )
 _LEVEL = parameters.Parameter(
     "loglevel",

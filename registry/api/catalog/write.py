@@ -58,7 +58,7 @@ _RESUME = parameters.text(
     "resume", "For agents. The digest of the instance's suspended credential, which then works again."
 )
 _REVOKE = parameters.flag(
-    "revoke", "End the credentials for good. Otherwise, the node's agent may resume them."
+    "revoke", "Revoke the credentials for good. Otherwise, the node's agent may resume them."
 )
 _OfNode = Annotated[str, "Of the node."]
 

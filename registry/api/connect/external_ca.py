@@ -87,7 +87,7 @@ def restore_warnings(before: State, after: State) -> Iterator[str]:
     if not new.external_chain_der:
         yield f"the snapshot has no external chain, so new leaves do not verify against its root; {remedy}"
     elif new.external_chain_der != old.external_chain_der:
-        yield f"the snapshot has another external chain, which ends at {_end_of(new)}; {remedy}"
+        yield f"the snapshot has another external chain, which expires at {_end_of(new)}; {remedy}"
 
 
 def _end_of(root: CaRoot) -> str:
@@ -101,7 +101,7 @@ def _render_change(call: Call, before: State, *, changed: bool) -> Reply:
     old = active_root(before)
     if old and old.external_chain_der and root.external_chain_der and root.not_after_ms < old.not_after_ms:
         warnings.append(
-            f"this chain ends before the one that it replaces, which lasts until {_end_of(old)}; "
+            f"this chain expires before the one that it replaces, which lasts until {_end_of(old)}; "
             "if you meant to renew, install the newer files"
         )
     body: answers.CaChange = {"Changed": changed, "ActiveRootID": root.id, **render_external_chain(root)}

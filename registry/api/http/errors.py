@@ -44,7 +44,7 @@ class SessionEnded(ApiError):
     """Expected. A browser's session has expired, lacks its cookie, or has lost its token."""
 
     def __init__(self) -> None:
-        super().__init__("Your session has ended. Sign in again.")
+        super().__init__("Your session is no longer valid. Sign in again.")
 
 
 class Forbidden(ApiError):

@@ -70,7 +70,7 @@ class CheckReferenceBody(TypedDict):
 
 _NodeChecks = Annotated[
     list[str] | None,
-    "It ends when one of these is critical. The default is `serfHealth`, and an empty list means none.",
+    "It is destroyed when one of these is critical. The default is `serfHealth`; an empty list means none.",
 ]
 
 
@@ -78,13 +78,13 @@ _NodeChecks = Annotated[
 class SessionRequest(Tenancy):
     Name: str
     Node: Annotated[str, "The default is the node that is asked."]
-    TTL: Annotated[str, "From 10s to 24h. Without one, only its checks end the session."]
+    TTL: Annotated[str, "From 10s to 24h. Without one, only its checks invalidate the session."]
     LockDelay: Annotated[
         float,
         Schema("duration"),
         ReadBy(_read_lock_delay),
         Default(LOCK_DELAY_DEFAULT_S),
-        "How long its keys stay locked after it ends, 15s by default.",
+        "How long its keys stay locked after it is destroyed, 15s by default.",
     ]
     Behavior: Annotated[str, "What happens to its keys at the end, `release` or `delete`."]
     NodeChecks: _NodeChecks
@@ -129,7 +129,7 @@ def _parse_ttl(text: str) -> str:
 
 @ROUTES.add("PUT /v1/session/destroy/{session}", IN_HANDLER, _Gone, _MAY_WRITE, _SESSION)
 async def destroy(call: Call) -> Reply:
-    """End a session."""
+    """Destroy a session."""
     session_id = call.require_name(MISSING)
     row = call.parts.log.view()[SESSIONS].get((session_id,))
     if row is None:

@@ -58,9 +58,9 @@ _FOR_SIDECARS = (  # `parse_tap` reads their texts, here and in each sidecar
         "grpc_message", "Adds the message of each gRPC error, which may hold private data.", bool, Query.text
     ),
     Parameter("rate", "The most requests a second, 100 by default and 1,000 at most.", float, Query.text),
-    Parameter("seconds", "End after this time, 60 by default and 3,600 at most.", float, Query.text),
+    Parameter("seconds", "Stop after this time, 60 by default and 3,600 at most.", float, Query.text),
 )
-_LIMIT = Parameter("limit", f"End after this many requests, {LIMIT_MAX:,} at most.", int, Query.text)
+_LIMIT = Parameter("limit", f"Stop after this many requests, {LIMIT_MAX:,} at most.", int, Query.text)
 _Lines = Annotated[
     bytes,
     Media(CONTENT_TYPE),

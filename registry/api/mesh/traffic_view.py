@@ -207,11 +207,11 @@ class TrafficView:
         if traffic.span_s >= wanted_s - (STEP_S if traffic.reports is None else 0):
             return ""
         if traffic.reports is None:
-            return f"The figures cover {traffic.span_s:.0f} s, because the history holds no more."
+            return f"The metrics cover {traffic.span_s:.0f} s, because the history holds no more."
         period = period_s(self.state)
         is_full = wanted_s - traffic.span_s >= period or period == 1
         cause = "the window is full" if is_full else f"sidecars report every {period} s"
-        return f"The figures cover {traffic.span_s:.0f} s, because {cause}."
+        return f"The metrics cover {traffic.span_s:.0f} s, because {cause}."
 
     def _history_range(self) -> str:
         if steps := self._aggregator.store.history.steps:
@@ -228,7 +228,7 @@ def find_gaps(aggregator: Aggregator, since_s: float, until_s: float) -> list[Ga
 
 def data_start_note(call: Call) -> str:
     since = to_rfc3339(call, call.parts.server.aggregator.collecting_since_s)
-    return f"The figures begin at {since}, when this server started or the leader changed."
+    return f"The metrics begin at {since}, when this server started or the leader changed."
 
 
 def render_coverage(call: Call, traffic: Traffic, *own_notes: str) -> Coverage:
@@ -243,7 +243,7 @@ def render_coverage(call: Call, traffic: Traffic, *own_notes: str) -> Coverage:
     if gaps := find_gaps(aggregator, traffic.since_s, traffic.until_s):
         times = f"{to_rfc3339(call, gaps[0].since_s)} and {to_rfc3339(call, gaps[-1].until_s)}"
         notes.append(
-            f"Calls between {times} may be missing, because a server stood still, or was starting, full or "
+            f"Calls between {times} may be missing, because a server stalled, or was starting, full or "
             "cut off. So rates may be too low, and failures and whole services may not show."
         )
     if lost:

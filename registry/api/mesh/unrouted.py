@@ -101,7 +101,7 @@ class Reach:
                 choices = _choices(chain, node)
                 if has_share and self._gets_calls(entry, choices):
                     return ""
-                otherwise = "it is only a fail-over" if has_share else "its split has the weight 0"
+                otherwise = "it is only a failover" if has_share else "its split has the weight 0"
                 own = (target for target in choices if self._has(target, entry))
                 reasons.update(_HELD_BACK.get(target.side, otherwise) for target in own)
         return " and ".join(sorted(reasons)) or "no route leads to it"

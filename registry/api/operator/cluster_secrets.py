@@ -94,7 +94,7 @@ async def rotate_server_root(call: Call) -> Reply:
     "POST /v1/operator/retire-server-root", ACL_WRITE, answers.ServerRoots, *_OF_ROOT, ACCEPT, _IN_USE
 )
 async def retire_server_root(call: Call) -> Reply:
-    """Let the servers' new root sign, and end the trust in the old one."""
+    """Let the servers' new root sign, and stop trusting the old one."""
     return _roots_reply(call, has_changed=await call.parts.server.root_rotation.retire(ACCEPT.of(call.query)))
 
 

@@ -78,7 +78,7 @@ async def change(call: Call, body: MachineRequest) -> Reply:
     remove = to_entries("Remove", body["Remove"])
     if both := set(add).intersection(remove):
         raise BadRequest(f"{min(both)} is in both Add and Remove")
-    apply_cas(call, "machine's list", MACHINES, node)
+    apply_cas(call, "machine's allowlist", MACHINES, node)
     before = call.parts.log.view()
 
     def build(stamp: Stamp) -> Command:

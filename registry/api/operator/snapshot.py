@@ -69,8 +69,8 @@ async def save(call: Call) -> Reply:
 async def restore(call: Call, body: Annotated[Binary, "The archive."]) -> Reply:
     """Restore a snapshot.
 
-    Unless `accept` fits, it refuses to widen access or revive a secret, and with `effect` to end an instance
-    or agent.
+    Unless `accept` fits, it refuses to widen access or revive a secret, and with `effect` to revoke an
+    instance or agent.
     """
     request = RestoreRequest(
         call.caller.accessor_id,

@@ -86,7 +86,7 @@ def _tcp_hazard(state: State, destination: str, services: set[str]) -> Steps[str
 
 def _grant_for(state: State, source: str, services: set[str]) -> Grant:
     if split_qualified(source)[1]:
-        return Grant(obstacle="a peer's fail-over may bring methods that only its own cluster has seen")
+        return Grant(obstacle="a peer's failover may bring methods that only its own cluster has seen")
     methods = {row.method for service in services for row in state[SEEN_METHODS].prefix((service, source))}
     if not methods:
         return Grant(obstacle="no sidecar has reported a gRPC method")

@@ -41,7 +41,7 @@ async def test_service_graph_on_new_leader_counts_only_calls_since_election(tmp_
             now = time.time()
     print(f"elected after {elected - killed:.1f} s; all edges are back {now - elected:.1f} s later")
     assert int(killed) <= datetime.fromisoformat(found["Since"]).timestamp() <= now
-    assert f"The figures begin at {found['Since']}" in found["Notes"][0]
+    assert f"The metrics begin at {found['Since']}" in found["Notes"][0]
     assert max(it["Requests"] for it in found["Edges"]) <= (now - killed + 3) * CALLS_PER_S
     (denied,) = (it for it in found["Edges"] if it["State"] == "denied")
     assert denied["Reasons"] == {"denied": denied["Requests"]}

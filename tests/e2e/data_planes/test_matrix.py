@@ -100,7 +100,7 @@ def test_grpc_channel_to_unknown_service_fails_with_hint(mesh):
 
 def test_explain_reports_denial_caused_by_rule_envoy_cannot_enforce(mesh, capsys):
     mesh.permit(allow({"HTTP": {"QueryParam": [{"Name": "v", "Present": True}]}}), service="site")
-    words = "intention web -> site-envoy: Envoy cannot authorise by query parameters, and denies"
+    words = "intention web -> site-envoy: Envoy cannot authorize by query parameters, and denies"
     eventually(lambda: words in mesh.gaps(Column("weft", "envoy")), "the gap is reported")
     assert words in mesh.agent.said()
     for service, is_said in (("site-envoy", True), ("site-weft", False)):

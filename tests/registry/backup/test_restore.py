@@ -290,7 +290,7 @@ async def test_restore_names_the_tokens_and_instances_that_it_removes(
     newer = await new.token(rules, Description="pay")
     for name, token in (("web", older), ("pay", newer)):
         await new.told("PUT", f"{REGISTER}?credential", {"Name": name, "Port": 80}, token["SecretID"])
-    assert "this ends the instance dc1/n1/pay. " in (await restore(new, archive, "?effect"))[1]
+    assert "this revokes the instance dc1/n1/pay. " in (await restore(new, archive, "?effect"))[1]
     await restored_by_command(new, archive, tmp_path / "backup.snap", *await accepting(new, archive))
     heading, *named = report_in(capsys)
     assert "is out of service" in heading

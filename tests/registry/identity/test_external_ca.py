@@ -191,14 +191,14 @@ async def test_chain_that_ends_before_the_active_one_is_a_warning():
         short, long = (chain_body(COMPANY.sign(asked, life=it * DAY)) for it in (50, 100))
         assert await warnings_of(client, f"{CA}/chain", short) == ""
         assert await warnings_of(client, f"{CA}/chain", long) == ""
-        assert "ends before the one that it replaces" in await warnings_of(client, f"{CA}/chain", short)
+        assert "expires before the one that it replaces" in await warnings_of(client, f"{CA}/chain", short)
 
 
 async def test_refused_chain_changes_nothing():
     async with running_registry() as client:
         await certify(client, key_id=b"fixed")
         asked, before = await request(client), authority(client.registry)
-        assert "ends too soon" in await refusal(client, COMPANY.sign(asked, life=11 * DAY))
+        assert "expires too soon" in await refusal(client, COMPANY.sign(asked, life=11 * DAY))
         assert "identifier of an earlier key" in await refusal(client, COMPANY.sign(asked, key_id=b"fixed"))
         code, _, text = await client.call("PUT", f"{CA}/configuration?rotate", {})
         assert (code, b"rotate --self-signed" in text) == (409, True)

@@ -184,7 +184,7 @@ async def test_session_that_cannot_be_ended_fails_the_command(pair, ada, command
     words += " --accept unasked"
     assert await asyncio.to_thread(run, words.split()) == 1
     said = command_output.readouterr().out
-    assert "could not end session" in said and "still works" in said and "Revoked" not in said
+    assert "could not destroy session" in said and "still works" in said and "Revoked" not in said
 
 
 async def test_tokens_that_the_person_made_are_named_and_kept(pair, ada, revoke, weft):
@@ -227,7 +227,7 @@ async def test_peering_token_and_peering_that_the_person_made_are_named(pair, ad
     await pair.home.told("PUT", "/v1/snapshot", saved)
     rights = {"Policies": [{"Name": "global-management"}]}
     hers = (await pair.home.told("PUT", "/v1/acl/token", rights, ada["SecretID"]))["SecretID"]
-    assert "for north that they made works; to end it: weft peering delete north" in await made("east")
+    assert "for north that they made works; to revoke it: weft peering delete north" in await made("east")
     await weft(pair.home, "peering delete north")
     assert "north" not in await made("east")
 
@@ -268,7 +268,7 @@ async def test_end_of_sharing_names_the_credentials_of_shared_tokens_and_ends_th
     pair, ada, weft, command, by_id
 ):
     refused = await weft(pair.peer, command, 1)
-    assert "this ends dc1/n/web" in refused and await writes(pair.peer, ada)
+    assert "this revokes dc1/n/web" in refused and await writes(pair.peer, ada)
     flags = f"--accept {id_in(refused)}" if by_id else "--revoke-credentials"
     assert "keep working" not in await weft(pair.peer, f"{command} {flags}")
     assert not state(pair.peer)[CREDENTIALS] and not await writes(pair.peer, ada)

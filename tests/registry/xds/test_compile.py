@@ -133,7 +133,7 @@ def test_envoy_reports_that_failure_mode_allow_covers_every_error(east, protocol
     before = xds(east)
     east.put("service-defaults", "web", Protocol="http", ExtAuthz={**check, "FailureModeAllow": True})
     (gap,) = set(xds(east).gaps) - set(before.gaps)
-    assert (gap.subject, gap.denies, "FailureModeAllow" in gap.text) == ("authoriser auth", False, True)
+    assert (gap.subject, gap.denies, "FailureModeAllow" in gap.text) == ("authorizer auth", False, True)
 
 
 def test_default_allow_applies_only_to_local_trust_domain(east):

@@ -106,7 +106,7 @@ async def test_every_request_is_authorized_and_forged_authorizer_headers_are_str
     assert edge.authorizer.asked[1][0] == "/seen?c"
     assert (await edge.get("/a%2F..%2Fseen", ANN)).status == 400
     assert [edge.counted(AUTHORIZATIONS, "auth", it, at=edge.asker) for it in ("allowed", "denied")] == [1, 1]
-    assert "authoriser auth must allow it" in await edge.explain("edge", "web")
+    assert "authorizer auth must allow it" in await edge.explain("edge", "web")
 
 
 async def test_uploads_and_websockets_wait_for_ext_authz_decision(edge):
@@ -137,7 +137,7 @@ async def test_ext_authz_call_denied_by_intention_does_not_fail_open(edge):
     with capture_logs() as logs:
         assert (await edge.get(headers=ANN)).status == 403
     assert any("intentions deny" in it.get("problem", "") for it in logs)
-    assert "the call to authoriser auth may fail" in await edge.explain("edge", "web")
+    assert "the call to authorizer auth may fail" in await edge.explain("edge", "web")
     assert [it["Callers"] for it in await edge.client.get("/v1/mesh/dead-ends")] == [[edge.asker]]
 
 

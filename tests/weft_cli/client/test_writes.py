@@ -203,7 +203,7 @@ async def test_token_with_instances_goes_only_with_the_id_of_just_those(weft, si
     await register("pay")
     assert (await site.call("DELETE", f"{path}?effect&accept={first}"))[0] == 409
     second = id_in(await weft(f"acl token delete {token['AccessorID']} --accept {first}", 1))
-    assert "this ends the instance dc1/n1/pay" in await weft(
+    assert "this revokes the instance dc1/n1/pay" in await weft(
         f"acl token delete {token['AccessorID']} --accept {second}"
     )
 

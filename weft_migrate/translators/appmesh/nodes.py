@@ -69,7 +69,7 @@ def add_service_defaults(plan: Plan, listener: Listener) -> None:
     else:
         timeout_ms = duration_ms(timeout["perRequest"], REQUEST_TIMEOUT_MS)
         _set_for_all_ports(plan, entry, "LocalRequestTimeoutMs", timeout_ms, listener)
-        plan.drop(timeout["idle"], "An HTTP listener has no idle time-out. Routes have IdleTimeout.")
+        plan.drop(timeout["idle"], "An HTTP listener has no idle timeout. Routes have IdleTimeout.")
     plan.note_harmless(tls["certificate"], _OWN_CERTIFICATES)
     text = (
         "Intentions replace the check of client certificates, and allow each node with this backend. "

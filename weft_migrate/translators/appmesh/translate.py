@@ -152,7 +152,7 @@ class _MeshTranslator:
             to = traffic.destination(self._plan, splitter, targets, weighted)
             to |= routes.timeouts_and_retries(route.spec["timeout"], route.spec["retryPolicy"], self._retries)
             if "NumRetries" not in to:
-                text = "Weft has no per-try time-out without retries. Lower RequestTimeout instead."
+                text = "Weft has no per-try timeout without retries. Lower RequestTimeout instead."
                 self._plan.drop(route.spec["retryPolicy"]["perRetryTimeout"], text)
             to = prune_block(self._plan, RouteDestination, to, route.resource)
             added = {"Match": route.match or None, "Destination": to}

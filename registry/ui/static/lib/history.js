@@ -154,7 +154,7 @@ export function historyChart(pick) {
     );
     const spoken = step
       ? series.map((measure, row) => `${measure.title} ${values[row]}`).join(", ")
-      : "no figures";
+      : "no metrics";
     if (!hovered) slider.ariaValueText = `${chosen ? clock(at * 1000) : "Live"}: ${spoken}`;
   }
 

@@ -55,7 +55,7 @@ export function showMoment(page) {
     ? [h("strong", {}, `This page shows ${when}.`), " Values marked “now” are the present ones. "]
     : [
         h("strong", {}, `This page shows the present, not ${when}.`),
-        " Only the figures of calls have a past. ",
+        " Only the metrics of calls have a past. ",
       ];
 
   function leavePast() {

@@ -52,7 +52,7 @@ export function takeCallback() {
   const flow = JSON.parse(sessionStorage.getItem(STORAGE_NAME) ?? "null");
   // This comes first, so that a stranger's link can neither end the flow nor put its words on the page.
   if (!flow || flow.state !== query.get("state")) {
-    throw new Error("This sign-in did not begin in this tab, or has ended. Sign in again.");
+    throw new Error("This sign-in did not begin in this tab, or has expired. Sign in again.");
   }
   sessionStorage.removeItem(STORAGE_NAME);
   history.replaceState(null, "", flow.page);

@@ -84,7 +84,7 @@ function chainWarning(chain, { ExternalChain, SelfSignedFallbackAt }) {
   if (!chain || Date.parse(chain.NotAfter) - Date.now() > CHAIN_LEFT_MS) return null;
   return notice(
     "warn",
-    "The external chain ends ",
+    "The external chain expires ",
     time(chain.NotAfter),
     ". ",
     SelfSignedFallbackAt && ["A self-signed root replaces it ", time(SelfSignedFallbackAt), ". "],

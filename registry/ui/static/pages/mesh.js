@@ -27,7 +27,7 @@ const WHY_EMPTY = {
   "no-reports": "Reports are missing for this time, so its calls are unknown.",
   "no-match": "No service that your token may read has such a name.",
   "no-rights": "Your token may not read any service of this mesh.",
-  "no-history": "The leader has no figures for this time. It keeps the last hour.",
+  "no-history": "The leader has no metrics for this time. It keeps the last hour.",
 };
 
 const NO_VISIBLE_CALLS =

@@ -90,7 +90,7 @@ export default async function services(page) {
       ...service,
       mayHideSidecar: isPartial(summaries),
     }));
-    const subject = graph.Measured ? "The figures count" : "Reports may be missing for";
+    const subject = graph.Measured ? "The metrics count" : "Reports may be missing for";
     redraw(about, `${subject} the calls to each service ${during(graph)}.`);
     redraw(remarks, notes(graph));
     list.update(rows.sort((a, b) => rank(a) - rank(b) || compare(a.Name, b.Name)));

@@ -109,7 +109,7 @@ def ask_authorizer(mesh, **check):
 
 CHECKED = [DENIED, "ann", "none", "none"]
 CANNOT_ASK = Difference(
-    SERVERS, [DENIED] * 4, "denies", "A gRPC server cannot ask an authorizer.", "cannot call this authoriser"
+    SERVERS, [DENIED] * 4, "denies", "A gRPC server cannot ask an authorizer.", "cannot call this authorizer"
 )
 
 

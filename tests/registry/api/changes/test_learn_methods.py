@@ -117,7 +117,7 @@ async def test_instances_that_report_no_methods_prevent_permissions(shop):
 async def test_calls_from_and_to_peers_keep_all_methods(shop):
     await shop.apply(entry("intentions", Sources=[{"Name": "web", "Peer": "east", "Action": "allow"}]))
     await called(shop, GET, by="web@east")
-    assert "peer's fail-over" in await grant(shop, "web@east")
+    assert "peer's failover" in await grant(shop, "web@east")
     await shop.apply(entry("splitter", Splits=[{"Weight": 1}, {"Weight": 99, "Peer": "east"}]))
     await called(shop, GET, by="jobs")
     assert "orders@east" in await grant(shop, "jobs")

@@ -58,7 +58,7 @@ async def take_out(shop, instance):
         ([resolver()], NO_ROUTE),
         ([resolver(), splitter(v1=99, v2=1)], None),
         ([resolver(), splitter(v1=100, v2=0)], "its split has the weight 0"),
-        ([resolver(Failover=failover("v2"))], "it is only a fail-over"),
+        ([resolver(Failover=failover("v2"))], "it is only a failover"),
         ([resolver(), router(Destination=TO_V2)], None),
         ([resolver(), router(Destination={"Mirrors": [TO_V2]})], None),
         ([resolver(), entry("resolver", "legacy", Redirect=TO_V2)], None),

@@ -88,7 +88,7 @@ async def test_time_with_lost_reports_is_unknown_and_not_idle(mesh):
     lost, quiet = points[3]["Time"], points[6]["Time"]
     found = await mesh.get(f"service/orders?at={lost}")
     assert pick(found, "State", "Why", "Measured") == ("unknown", "reports are missing for this time", False)
-    assert any("a server stood still" in note for note in found["Notes"])
+    assert any("a server stalled" in note for note in found["Notes"])
     assert (await mesh.get(f"picture?at={lost}"))["Empty"] == "no-reports"
     assert (await mesh.get(f"service/orders?at={quiet}"))["State"] == "idle"
     assert (await mesh.get("service/orders?at=1000"))["State"] == "unknown"

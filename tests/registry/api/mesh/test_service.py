@@ -350,7 +350,7 @@ async def test_time_windows_up_to_one_hour_count_each_call_once(mesh):
         found = await mesh.get(f"graph?at={start + 2005}&window={window}")
         assert found["Edges"][0]["Requests"] == sum(range(first, 201))
         assert (unix(found["Since"]), unix(found["Until"])) == (start + 10 * first, start + 2010)
-    assert "The figures cover 1610 s, because the history holds no more." in found["Notes"]
+    assert "The metrics cover 1610 s, because the history holds no more." in found["Notes"]
     assert [it["Requests"] for it in (await mesh.get("history"))["Points"]] == list(range(40, 400))
     assert (await mesh.client.call("GET", "/v1/mesh/graph?window=61m"))[0] == 400
 

@@ -126,7 +126,7 @@ async def test_measurement_overflow_shortens_time_window_then_reports_dropped_ca
     mesh.now += 0.001
     found = await mesh.get("graph")
     assert found["Edges"][0]["RequestsPerSecond"] == pytest.approx(10, abs=0.01)
-    assert found["Notes"] == ["The figures cover 25 s, because the window is full."]
+    assert found["Notes"] == ["The metrics cover 25 s, because the window is full."]
     for number in range(8):
         mesh.calls(f"job-{number}", "orders", {200: 10})
     found = await mesh.get("graph")
@@ -335,7 +335,7 @@ async def test_cli_shows_denial_and_escapes_markup_in_names(mesh, command_output
     for words in (["graph"], ["top"], ["top", "--services"]):
         out = " ".join((await weft(*words)).split())
         assert name in out and "5 of 5 calls were denied; intention * => orders denies" in out
-        assert "The figures begin at" in out and " ms" not in out
+        assert "The metrics begin at" in out and " ms" not in out
     assert "10s at 2020-01-01T00:00:00Z: no calls" in await weft("top", "--at", "2020-01-01T00:00:00Z")
     assert "denied" in await weft("graph", "--format", "dot")
     texts = [*ElementTree.fromstring(await weft("graph", "--format", "svg")).itertext()]

@@ -95,7 +95,7 @@ export default async function overview({ page, name, body, rights }) {
       Boolean(own?.InstancesHidden),
     );
     length.update(graph);
-    redraw(span, `The figures count the calls ${during(graph)}.`);
+    redraw(span, `The metrics count the calls ${during(graph)}.`);
     redraw(jump, at && link("mesh", { focus: name, select: name }, "Show the mesh at this time"));
     redraw(
       body,

@@ -75,7 +75,7 @@ export default async function tap({ page, name, body }) {
     [calls, lost, stopButton.disabled] = [[], 0, false];
     follow(response)
       .then(
-        () => "The tap has ended.",
+        () => "The tap has stopped.",
         (error) => `The tap broke off: ${messageOf(error)}`,
       )
       .then((why) => signal.aborted || stop(why));
