@@ -1,4 +1,4 @@
-"""Failures by accident, in an application, and on purpose: docs/guides/experiments.md."""
+"""Failures by accident, in an application, and on purpose: docs/tutorials/faults.md."""
 
 import math
 import random
