@@ -81,6 +81,9 @@ SERVER_ONLY = {
         "test_forecast.py",
         "test_watch.py",
     ),
+    "it plays an agent, whose header a real one does not pass on": (
+        "test_flaws.py::test_catalog_refuses_such_a_registration_unless_an_agent_has_accepted_it",
+    ),
     "it takes as long as all other tests of the pass together": ("test_openapi_fuzz.py",),
 }
 """By reason: how the ids of tests begin, without their folder."""
