@@ -1,4 +1,7 @@
-"""Prepares the process `weft`, and runs a command of `program`, or the proxy of a runner."""
+"""The entry point of the `weft` executable: prepares the process, and passes the arguments to `program.py`.
+
+`weft sidecar --runner NAME`, the child that `weft run` starts as its proxy, skips the option parser.
+"""
 
 import gc
 import os

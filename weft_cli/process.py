@@ -1,4 +1,7 @@
-"""What the commands share with the proxy of a runner, which loads no parser of options."""
+"""Prints a process's last error, and silences gRPC's own log.
+
+All commands use it. So does the proxy that `weft run` starts, which loads no option parser.
+"""
 
 import os
 import sys

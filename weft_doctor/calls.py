@@ -1,4 +1,4 @@
-"""The findings of `weft doctor` about calls, and about the automatic steps that guard them. Sans-IO."""
+"""The findings of `weft doctor` about failing calls, and about stuck automatic rollbacks. Sans-IO."""
 
 from collections.abc import Collection, Iterable, Iterator
 from datetime import datetime, timedelta

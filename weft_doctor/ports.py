@@ -1,4 +1,4 @@
-"""Checks this machine's closed ports for `weft doctor`."""
+"""`weft doctor`: checks the firewall rules that close this machine's application ports to other machines."""
 
 from collections.abc import Iterator
 from contextlib import suppress

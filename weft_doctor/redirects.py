@@ -1,4 +1,7 @@
-"""Checks this machine's redirects for `weft doctor`."""
+"""`weft doctor`: checks the nftables rules (`weft redirect`) of this machine's transparent proxies.
+
+The rules lead an application's connections to its sidecar.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,4 +1,7 @@
-"""Runs the bridge's proxies, and keeps its registrations and config entries current in both registries."""
+"""The process of `weft migrate bridge`, which lets services in Consul and in Weft call each other.
+
+It runs the bridge's proxies, and keeps its registrations and config entries current in both registries.
+"""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Fetches the application's own metrics for the registry's relay.
+"""Fetches the application's own Prometheus metrics, when an agent or a server passes a scrape on.
 
 A scrape chooses only the format, its version and the escaping of names.
 All else in the request comes from the sidecar's flags.

@@ -1,4 +1,4 @@
-"""The real addresses of the catalog that a redirect catches, and the rows that they stand for. Sans-IO."""
+"""The instances' real addresses that a transparent proxy intercepts, and whose each one is. Sans-IO."""
 
 from collections.abc import Mapping
 from typing import NamedTuple

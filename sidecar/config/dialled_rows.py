@@ -1,4 +1,7 @@
-"""Finds the row of the catalog that an application has dialled, by mesh discovery or a redirect. Sans-IO."""
+"""Finds the instance (a row of the catalog) whose address an application has dialled. Sans-IO.
+
+The connection has come through a listener of `--mesh-discovery`, or through the transparent proxy.
+"""
 
 from collections.abc import Callable
 from ipaddress import IPv4Address

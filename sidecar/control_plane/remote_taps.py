@@ -1,4 +1,7 @@
-"""Runs the taps that the registry requests, and sends the tapped requests over the observation stream."""
+"""Runs the taps (live views of requests, for `weft tap`) that the registry asks this sidecar for.
+
+It sends the tapped requests over the observation stream.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable

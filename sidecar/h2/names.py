@@ -1,4 +1,4 @@
-"""Classes of header field names."""
+"""Sets of header names that need special handling: connection-specific, sensitive, or new in each request."""
 
 # These fields apply to one HTTP/1.1 connection, and are malformed in HTTP/2 (RFC 9113 section 8.2.2).
 CONNECTION_SPECIFIC = frozenset(

@@ -1,4 +1,4 @@
-"""Tells the process that holds the redirect's rules which addresses of the catalog to catch."""
+"""Tells the process that holds a transparent proxy's nftables rules which instance addresses to intercept."""
 
 import asyncio
 import contextlib

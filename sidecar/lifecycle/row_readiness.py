@@ -1,4 +1,4 @@
-"""Tells which rows of mesh discovery can be called."""
+"""Tells whether the sidecar can serve the addresses that `--mesh-discovery` gives its application."""
 
 from collections.abc import Callable, Collection
 from functools import cache, partial

@@ -1,4 +1,4 @@
-"""Keeps the switch in step with the current certificate and snapshot."""
+"""Starts the sidecar's data path, and passes each new certificate and configuration snapshot to it."""
 
 import asyncio
 import random

@@ -1,4 +1,4 @@
-"""What a sidecar needs from the supervisor in its process."""
+"""A sidecar's interface to its supervisor, which registers the instance and owns the process."""
 
 from pathlib import Path
 from typing import Protocol

@@ -1,5 +1,5 @@
 # Hot path: bench/telemetry.py
-"""Sans-IO. Least request and round robin, which pick the instance for a request. Both respect weights."""
+"""Least request and round robin, which pick the instance for a request. Both respect weights. Sans-IO."""
 
 from collections.abc import Callable, Sequence
 from math import gcd

@@ -1,5 +1,5 @@
 # Hot path: bench/features.py
-"""Sans-IO. Hashes a request for sticky routing.
+"""Hashes a request for sticky routing. Sans-IO.
 
 The hash is 64 bits of BLAKE2b, so all sidecars agree. Python's own hash differs between processes.
 """

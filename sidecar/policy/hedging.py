@@ -1,5 +1,5 @@
 # Hot path: bench/switch.py
-"""Sans-IO. Distinguishes two kinds of cancelled gRPC call: a hedge that has lost, and an abandoned call.
+"""Tells two kinds of cancelled gRPC call apart: a hedge that has lost, and an abandoned call. Sans-IO.
 
 A client that hedges sends one request several times, and cancels the other attempts at the first response
 (gRFC A6). So a cancelled call is a lost hedge if an identical request has just been answered. Identical

@@ -1,4 +1,4 @@
-"""Carries out the guards of a request at an ingress gateway. Sans-IO."""
+"""Checks a request at an ingress gateway against its access controls ("guards"), such as JWTs. Sans-IO."""
 
 from contextlib import suppress
 from dataclasses import replace

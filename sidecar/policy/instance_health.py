@@ -1,5 +1,5 @@
 # Hot path: bench/switch.py
-"""Sans-IO. What one sidecar knows of one instance, and the state that follows from it.
+"""What a calling sidecar knows of one instance's health, and the state that follows from it. Sans-IO.
 
 There are two sources. *Facts* come from the registry, the instance's own sidecar, and our checks and probes.
 The *score* comes from the results of our calls, and `scoreboard` derives it for all instances together.

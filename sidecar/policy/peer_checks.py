@@ -1,4 +1,4 @@
-"""Applies the permissions of a local service to requests that may go on to a peer. Sans-IO.
+"""Applies a local service's intention permissions to requests that may go on to a peered cluster. Sans-IO.
 
 It runs the code of that service's own sidecars, so both come to the same decision.
 """

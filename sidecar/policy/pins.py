@@ -1,4 +1,4 @@
-"""Picks the instance for a call whose caller has chosen a row of the catalog. Sans-IO.
+"""Picks the instance for a call whose application has dialled one instance's address (a "pin"). Sans-IO.
 
 Routes, splits and fail-overs pick a target first, as for any call. Then the pin picks within that target.
 """

@@ -1,4 +1,4 @@
-"""What the end of one attempt says about its instance. Sans-IO."""
+"""The result of one attempt at a request, as outlier detection counts it for the instance. Sans-IO."""
 
 from enum import Enum, auto
 from typing import NamedTuple

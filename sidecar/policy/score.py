@@ -1,5 +1,5 @@
 # Hot path: bench/switch.py
-"""Sans-IO. Turns the results of an instance's recent calls into its weight in load balancing.
+"""Turns the results of an instance's recent calls into its weight in load balancing. Sans-IO.
 
 The score estimates an instance's share of good answers, and compares it with the median instance's. It never
 asks why a call went wrong. What all instances do alike, such as a broken page, a throttled client or an

@@ -1,4 +1,4 @@
-"""Sans-IO. Which of its targets a route sends a request to."""
+"""Picks the target of a request by the weights of its route's traffic split. Sans-IO."""
 
 from bisect import bisect_right
 from collections.abc import Sequence

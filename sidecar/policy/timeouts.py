@@ -1,4 +1,4 @@
-"""Sans-IO. Parses and writes the `grpc-timeout` header (gRPC over HTTP/2, "Timeout")."""
+"""Parses and writes the `grpc-timeout` header (gRPC over HTTP/2, "Timeout"). Sans-IO."""
 
 from math import ceil
 

@@ -1,5 +1,5 @@
 # Hot path: bench/features.py
-"""Sans-IO. Finds and verifies the JSON Web Tokens (RFC 7519) of a request.
+"""Finds and verifies the JSON Web Tokens (RFC 7519) of a request. Sans-IO.
 
 Following RFC 8725, only public-key algorithms are accepted, each key only for its own algorithms, and never
 "none". Apart from expiry, the result depends only on the token and the provider, so it is cached.

@@ -1,4 +1,4 @@
-"""One upstream, and the targets that it leads to. Sans-IO."""
+"""Converts a protobuf upstream to the snapshot's `Upstream`, and lists its targets. Sans-IO."""
 
 from collections.abc import Iterator
 

@@ -1,5 +1,5 @@
 # Hot path: bench/features.py
-"""Sans-IO. Caches verdicts by what the rules found in a request's JWTs, instead of by the JWTs.
+"""Caches authorisation verdicts by what the rules found in a request's JWTs, instead of by the JWTs. Sans-IO.
 
 Users differ in their tokens, but rules tell only a few kinds of them apart. So a request costs a lookup of
 its token and a test of its time and claims, and the rules run once for each kind.

@@ -1,4 +1,4 @@
-"""Pools, connections and timers report failed attempts here.
+"""Handles a request's failed attempts, which pools, connections and timers report: it retries or gives up.
 
 `policy.failures` decides. This module gives it the facts and carries its decision out.
 """

@@ -1,4 +1,4 @@
-"""Turns the end of each attempt into a `Result` for the instance's score.
+"""Records how each attempt at a request ended, as a `Result` for load balancing and outlier detection.
 
 `Downstream.on_stream_closed` records ordinary successes itself. `policy.failures` says which errors are
 failures of the instance.

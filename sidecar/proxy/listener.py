@@ -1,4 +1,4 @@
-"""A listening address."""
+"""One listener of a sidecar: it accepts the connections at one address for a connection manager."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""Refuses the calls that our intentions keep from a peer: new requests, and open ones after a change."""
+"""Refuses calls to a peered cluster that local intentions deny: new ones, and open ones after a change."""
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial

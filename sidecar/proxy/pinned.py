@@ -1,4 +1,4 @@
-"""Applies `policy.pins` to the requests of a connection that was made to a row of the catalog."""
+"""Sends a request to the instance whose address the application has dialled, as `policy.pins` decides."""
 
 from functools import partial
 from typing import TYPE_CHECKING, cast

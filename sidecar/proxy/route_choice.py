@@ -1,4 +1,4 @@
-"""Picks the route of each request, where a route reads a value that is not in the head."""
+"""Picks the route of each request, where routes match on a value that its cached `Head` omits."""
 
 from collections.abc import Callable, Sequence
 

@@ -1,4 +1,4 @@
-"""Connections that were made to a row of the catalog: their pins, and the listeners of mesh discovery."""
+"""The listeners of `--mesh-discovery`, and the lookup of which instance (catalog row) was dialled."""
 
 import asyncio
 from collections.abc import Callable, Mapping

@@ -1,5 +1,5 @@
 # Hot path: bench/switch.py
-"""Counts a request and starts it, as its plan says."""
+"""Starts a routed request: counts it, sets its gRPC deadline, and sends it to its pool or refuses it."""
 
 from ..h2.connection import Connection
 from ..policy.timeouts import parse_timeout

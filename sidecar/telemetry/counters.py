@@ -1,4 +1,7 @@
-"""The counters of the switch's features. `Telemetry.count(EVENT, *labels)` returns a labelled counter."""
+"""The sidecar's counters of events, such as mirrored requests and refused connections.
+
+`Telemetry.count(EVENT, *labels)` returns a labelled counter.
+"""
 
 from .stats import CounterSpec
 

@@ -1,4 +1,7 @@
-"""A tap streams ended requests to one reader, for a limited time."""
+"""A tap is a live view of requests, as in `weft tap`.
+
+It streams ended requests to one reader, for a limited time.
+"""
 
 import asyncio
 from dataclasses import dataclass, field

@@ -1,4 +1,7 @@
-"""Tokens, policies, roles and logins, what they hold, and the roles that clusters share."""
+"""The HTTP API's answers on ACL tokens, policies, roles and logins.
+
+They include what those hold, and the roles that clusters share.
+"""
 
 from typing import Annotated, NotRequired, TypedDict
 

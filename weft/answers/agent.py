@@ -1,4 +1,4 @@
-"""An agent's views of its own service instances, of its process and of its machine."""
+"""The HTTP API's answers on an agent's own service instances, its process and its machine."""
 
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 

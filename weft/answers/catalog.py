@@ -1,4 +1,4 @@
-"""The nodes, service instances and checks of the catalog, and prepared queries.
+"""The HTTP API's answers on the nodes, service instances and checks of the catalog, and on prepared queries.
 
 Each field of `ServiceEntry` and its parts is a selector of subsets, unless it is `NOT_SELECTABLE`. Servers
 validate subsets when they apply the log, so a new selector needs a feature level.

@@ -1,4 +1,4 @@
-"""The status of config entries, discovery chains, and changes with their plans and watches."""
+"""The HTTP API's answers on config entries' status, discovery chains, and the changes of `weft apply`."""
 
 from typing import Annotated, Any, Literal, NotRequired, TypedDict, final
 

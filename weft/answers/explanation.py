@@ -1,4 +1,7 @@
-"""What the sidecars would do with one request. It belongs to the chapter `traffic`."""
+"""The HTTP API's answer on what the sidecars would do with one request.
+
+It belongs to the chapter `traffic`.
+"""
 
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 

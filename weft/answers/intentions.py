@@ -1,4 +1,4 @@
-"""Intentions, their decisions, and what the measured calls say about them."""
+"""The HTTP API's answers on intentions, their decisions, and what the measured calls say about them."""
 
 from typing import Annotated, NotRequired, TypedDict
 

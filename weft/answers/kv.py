@@ -1,4 +1,4 @@
-"""Keys, sessions and events."""
+"""The HTTP API's answers on the key/value store, sessions and events."""
 
 from typing import Annotated, NotRequired, TypedDict
 

@@ -1,4 +1,4 @@
-"""What a declaration says about a request beyond its types: marks for `Annotated`, and `Reading`. Sans-IO.
+"""Marks for `Annotated`, and `Reading`: the limits, defaults and other rules of the API's requests. Sans-IO.
 
 `weft/formats/reader.py` obeys them, and `registry/api/openapi/typed.py` describes them.
 """

@@ -1,4 +1,4 @@
-"""Servers, agents that have joined, the certificate authority, secrets and backups."""
+"""The HTTP API's answers on servers, joined agents, the certificate authority, secrets and backups."""
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 

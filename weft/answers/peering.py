@@ -1,4 +1,4 @@
-"""Peerings, and the services that cross them."""
+"""The HTTP API's answers on cluster peerings, and on the services that cross them."""
 
 from typing import Annotated, NotRequired, TypedDict
 

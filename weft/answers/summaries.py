@@ -1,4 +1,4 @@
-"""More of the catalog's chapter: the services behind gateways, coordinates, and the summaries for UIs."""
+"""The HTTP API's answers on the services behind gateways, on coordinates, and with summaries for UIs."""
 
 from typing import Annotated, NotRequired, TypedDict
 

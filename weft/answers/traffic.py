@@ -1,4 +1,4 @@
-"""What the sidecars measure and do, canaries, and fault injection."""
+"""The HTTP API's answers on what the sidecars measure and do, on canaries, and on fault injection."""
 
 from collections.abc import Mapping
 from typing import Annotated, Literal, NotRequired, TypedDict

@@ -1,7 +1,7 @@
-"""Finds the local secret with which a command without a token acts for a service on its machine's list.
+"""Finds a service's local secret: a node-local token, which a command uses if it was given no ACL token.
 
-Root derives it from the machine's key and the entry's generation. A named user reads the file that
-`weft machine token --user` wrote.
+Only a service on the machine's allowlist (`weft machine`) has such a secret. Root derives it from the
+machine's key and the entry's generation. A named user reads the file that `weft machine token --user` wrote.
 """
 
 import os

@@ -1,4 +1,6 @@
-"""The guards behind an ingress gateway's rules: on routers, splitters, mirrors and fail-overs, also in peers.
+"""Finds the access controls ("guards") that a request must pass behind an ingress gateway's rule.
+
+They apply on routers, splitters, mirrors and failovers, also in peers.
 
 Operators write the rules, but each team writes its service's routes. So a route that leaves its service
 inherits the guards of all rules that lead to the same place, and reaches only ports that a rule names.

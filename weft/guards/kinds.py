@@ -1,4 +1,7 @@
-"""The kinds of guard, and where the resources hold them. A new kind needs a class and a line below."""
+"""The kinds of access control ("guard"): denials, permissions, JWTs, authorisers and client certificates.
+
+It also finds them in a proxy's resources. A new kind needs a class and a line below.
+"""
 
 import re
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Tells whose work is running, in a process that holds several instances.
+"""Tells which service instance (the "tenant") the running code works for, in a proxy that holds several.
 
 Tasks, timers and connections inherit the tenant of the code that has made them. In any other process there
 is none.

@@ -1,4 +1,4 @@
-"""Waiting for a renewal on a machine whose wall clock may be wrong, or may jump."""
+"""The timer for a proxy's next certificate renewal. It copes with a wall clock that is wrong, or jumps."""
 
 import asyncio
 import contextlib

@@ -1,7 +1,7 @@
-"""How a sidecar tells the holder of its redirect's rules which addresses of the catalog to catch. Sans-IO.
+"""The message in which a sidecar lists the instance addresses that its transparent proxy intercepts. Sans-IO.
 
-The holder listens, and the sidecar sends a line of JSON with all addresses whenever they change. The two may
-be of different versions.
+It goes to the holder, the process that keeps the nftables rules loaded. The holder listens, and the sidecar
+sends a line of JSON with all addresses whenever they change. The two may be of different versions.
 """
 
 from collections.abc import Iterable

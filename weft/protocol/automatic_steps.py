@@ -1,4 +1,8 @@
-"""The leader's automatic steps: how clients recognise them, how long they wait, and the calls they need."""
+"""Constants for the steps that the Raft leader takes by itself, such as advancing a canary or rolling back.
+
+Servers and commands share them: the author of such a step in a history, the event of a stuck one, the timeout
+of a canary's step, and the fewest calls on which a service is judged.
+"""
 
 LEADER = "the leader"  # the author of a change that no request has made
 STUCK = "stuck"  # the event with which the leader pauses a canary that it cannot roll back

@@ -1,4 +1,4 @@
-"""The limits and the risks of a change, which `weft apply` and the registry both check. Sans-IO."""
+"""The limits and risks of a change of config entries, for `weft apply` and the registry. Sans-IO."""
 
 from collections.abc import Collection, Iterable
 from enum import StrEnum

@@ -1,4 +1,7 @@
-"""The words for a route that leads nowhere, in plans, `weft doctor` and deploys. Sans-IO."""
+"""Messages on a route whose target has no instance or denies its callers (a "dead end"). Sans-IO.
+
+Plans, `weft doctor` and deploys print them.
+"""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,7 @@
-"""What a watch or a canary has found, as data. The log stores these, so a released code keeps its meaning."""
+"""What the leader finds in the calls of a canary or after `weft apply --watch`, such as failures, as data.
+
+The Raft log stores these findings, so a released code keeps its meaning.
+"""
 
 from collections.abc import Iterable
 from enum import StrEnum

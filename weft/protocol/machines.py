@@ -1,7 +1,7 @@
-"""The entries of a machine's list, and the local secrets by which its programs use them. Sans-IO.
+"""The entries of a machine's allowlist (`weft machine`), and their local secrets. Sans-IO.
 
-An entry is the name of a service, such as `orders`, or a gateway's kind and name, such as
-`mesh-gateway/edge`.
+A local secret is a node-local token, by which the machine's programs use an entry. An entry is the name of a
+service, such as `orders`, or a gateway's kind and name, such as `mesh-gateway/edge`.
 """
 
 import hmac

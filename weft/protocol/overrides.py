@@ -1,4 +1,7 @@
-"""The one override of a refused write: an id that accepts just what the refusal has listed. Sans-IO."""
+"""The id that `--accept` takes to override a refused write. Sans-IO.
+
+It accepts just what the refusal has listed.
+"""
 
 import hashlib
 import re

@@ -1,4 +1,4 @@
-"""The rows of the catalog that an application has found, and the addresses that stand for them. Sans-IO.
+"""The catalog entries ("rows") found by `--mesh-discovery`, and their loopback addresses. Sans-IO.
 
 Each row has a host of its own in 127.0.0.0/8. All rows share a few listeners: the n-th listener leads to a
 row's n-th port. So no socket depends on the number of rows.

@@ -1,7 +1,8 @@
-"""How a supervisor and its agent tell an operator's maintenance from a drain.
+"""The checks, keys and maintenance reason that mark an instance of `weft run` or `weft enable`.
 
-A drain ends with the process that it drains. Any other maintenance lasts until an operator ends it, so a
-supervised instance stays registered for that long, even while it is stopped.
+By the reason, its supervisor and its agent tell an operator's maintenance from a drain. A drain ends with the
+process that it drains. Any other maintenance lasts until an operator ends it, so a supervised instance stays
+registered for that long, even while it is stopped.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""What a match accepts, and whether one match accepts all that another does.
+"""Which requests the HTTP match of a route or an intention accepts, and whether one match covers another.
 
 Sidecars test requests with `text_test`, and the servers' warnings and plans reason with the same function.
 """

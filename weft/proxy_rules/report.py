@@ -1,4 +1,4 @@
-"""Collects the problems of one configuration, and removes or repairs the bad parts."""
+"""Collects the problems in the configuration that a proxy was sent, and removes or repairs the bad parts."""
 
 from collections.abc import Callable
 from typing import Any

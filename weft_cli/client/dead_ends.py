@@ -1,4 +1,7 @@
-"""Describes routes that lead nowhere, and warns of them after `weft config write`."""
+"""Describes "dead ends": routes whose target has no instance or denies its callers.
+
+It warns of them after `weft config write`.
+"""
 
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Begins and ends maintenance, and tells whether that is done."""
+"""Turns the maintenance mode of a node or of instances on or off, and tells whether the change is stored."""
 
 from collections.abc import Iterable
 

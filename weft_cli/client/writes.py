@@ -1,4 +1,7 @@
-"""Sends the writes that may change access. The server says what each does, and who must confirm that."""
+"""Sends a command's API writes that may change access, and prints their warnings and effects.
+
+The server says what each write does, and who must confirm that.
+"""
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress

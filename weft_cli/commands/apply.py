@@ -1,4 +1,7 @@
-"""`weft apply`: writes a folder of config entries as one change, and follows its watch."""
+"""`weft apply`: writes a folder of config entries as one change, and follows its watch.
+
+The watch is the time after a change in which the leader rolls it back if calls suffer.
+"""
 
 import time
 from collections.abc import Callable

@@ -1,6 +1,7 @@
-"""Keeps an operator's maintenance when an instance gets a new id or registry, and ends it with the instance.
+"""Keeps an instance in maintenance mode when `weft enable` gives it a new id or registry.
 
-An instance that stops in maintenance stays registered. So whatever ends its record must also deregister it.
+The maintenance ends when the instance is removed. An instance that stops in maintenance stays registered. So
+whatever ends its record must also deregister it.
 """
 
 from collections.abc import Iterator

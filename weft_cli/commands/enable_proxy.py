@@ -1,4 +1,7 @@
-"""Moves an enabled instance into a shared proxy or out of it, by a hot restart."""
+"""`weft enable --proxy`: moves an instance's sidecar between a shared proxy and a process of its own.
+
+A shared proxy is one process that runs several of this machine's sidecars. The move is a hot restart.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

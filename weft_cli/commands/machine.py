@@ -1,4 +1,4 @@
-"""`weft machine`: the list of services that each machine may run, and their local secrets."""
+"""`weft machine`: the allowlist of services that each machine may run, and their node-local tokens."""
 
 import os
 import stat

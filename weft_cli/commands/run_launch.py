@@ -1,4 +1,7 @@
-"""What `weft run` does before it becomes a runner: it claims the instance, and writes down what to run."""
+"""The start of `weft run`: claims the instance's id and ports, and writes down what to run.
+
+The process then becomes the runner, the small parent of the application and its proxy.
+"""
 
 import asyncio
 import contextlib

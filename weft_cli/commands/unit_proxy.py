@@ -1,4 +1,4 @@
-"""Starts the shared proxy of `weft-proxy@`."""
+"""Starts a shared proxy, one process with the sidecars of several instances, for the unit `weft-proxy@`."""
 
 import os
 import socket

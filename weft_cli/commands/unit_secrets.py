@@ -1,4 +1,4 @@
-"""Gives the units of this machine their current local secrets, in place of those that no longer work.
+"""Replaces the local secrets (node-local tokens) of this machine's systemd units once they no longer work.
 
 A unit's user cannot read the machine's key. So root does this, whenever the agent has refused such a secret.
 """

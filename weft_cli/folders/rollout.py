@@ -1,4 +1,4 @@
-"""Runs a plan or an apply in each cluster in turn, and reports where the change stands."""
+"""Runs `weft plan` or `weft apply` in several clusters in turn, and reports where the change stands."""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field

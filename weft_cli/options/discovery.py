@@ -1,4 +1,7 @@
-"""The options of mesh discovery, for `weft run`, `weft sidecar` and `weft enable`."""
+"""The options `--mesh-discovery` and `--discovery-addr`, for `weft run`, `weft sidecar` and `weft enable`.
+
+They give the application a Consul HTTP API whose service lookups lead into the mesh.
+"""
 
 from collections.abc import Mapping
 from typing import Any

@@ -1,4 +1,4 @@
-"""The flags that name entries of a machine's list."""
+"""The flags that name the services and gateways on a machine's allowlist, as in `weft machine add`."""
 
 from collections.abc import Sequence
 

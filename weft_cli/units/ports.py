@@ -1,7 +1,8 @@
-"""Which ports of an enabled instance are closed to other machines. `key` is that of its record.
+"""Stores which of an application's ports `weft enable` has closed to other machines.
 
 A file lists them for `weft-ports.service`. An instance that 0.6.0 has enabled has none, and its ports stay as
-they are. The file is empty if that unit only guards the instance's upstreams.
+they are. The file is empty if that unit only guards the instance's upstreams. `key` names the instance, as in
+`records.py`.
 """
 
 from collections.abc import Collection, Mapping

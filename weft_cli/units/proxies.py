@@ -1,4 +1,7 @@
-"""Which shared proxy an instance belongs to: a drop-in of its unit says it. `key` is that of its record."""
+"""Assigns an instance to a shared proxy, one process with several sidecars, by a drop-in of its systemd unit.
+
+`key` names the instance, as in `records.py`.
+"""
 
 import fcntl
 import itertools

@@ -1,4 +1,7 @@
-"""Manages the units that keep a service redirected across reboots. Failures raise EnvironmentProblem."""
+"""Manages the systemd units that load a transparent proxy's nftables rules (`weft redirect`) at each boot.
+
+Failures raise EnvironmentProblem.
+"""
 
 import re
 import socket

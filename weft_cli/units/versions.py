@@ -1,4 +1,4 @@
-"""The version that a deploy gives an instance. `key` is that of its record.
+"""Stores the version that `weft enable --version` gives an instance. `key` names it, as in `records.py`.
 
 `KEY.next-version` holds a version until the application starts again. Then that enters the metadata in
 `KEY.env`, and the file becomes `KEY.version`, which tells `weft enable` to keep it. So a sidecar that

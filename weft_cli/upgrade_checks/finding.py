@@ -1,4 +1,4 @@
-"""One line of the report."""
+"""One finding of `weft config check-upgrade`: something that the upgrade will change."""
 
 from typing import NamedTuple
 

@@ -1,4 +1,4 @@
-"""Finds the stored authorisers and fixed answers that stop more requests than in the previous release."""
+"""Upgrade check: finds the authorisers and fixed answers that will stop more requests than before."""
 
 from collections.abc import Iterator
 from itertools import product

@@ -1,4 +1,7 @@
-"""Finds the applications that listen beyond loopback, whose next supervisor may close or hold back."""
+"""Upgrade check: finds the applications that listen beyond loopback.
+
+Their next start may close the port, or keep calls away from the instance.
+"""
 
 from collections.abc import Iterator
 

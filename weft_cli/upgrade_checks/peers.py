@@ -1,4 +1,4 @@
-"""Finds the callers that reach a peer by a local name, though the intentions of that name restrict them."""
+"""Upgrade check: finds callers that reach a peer by a local name whose intentions restrict them."""
 
 from collections.abc import Iterator
 from urllib.parse import quote

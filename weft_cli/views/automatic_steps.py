@@ -1,4 +1,4 @@
-"""Recognises the canaries and watched changes at which the leader has stopped for a person. Sans-IO."""
+"""Finds the canaries and applied changes whose automatic rollback is stuck, and needs a person. Sans-IO."""
 
 from collections.abc import Iterable, Iterator
 

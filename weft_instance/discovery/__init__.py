@@ -1,4 +1,4 @@
-"""`--mesh-discovery`: an application's own view of the HTTP API, whose catalog leads into the mesh.
+"""`--mesh-discovery`: a Consul HTTP API for one application (its "view"), whose catalog leads into the mesh.
 
 `view` serves it, `lookups` and `own_instance` answer the routes that differ from the registry's, and `relay`
 reaches the registry. `lending` serves an application without a token. `answers`, `addresses`,

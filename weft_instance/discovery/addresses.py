@@ -1,4 +1,7 @@
-"""Replaces an instance's addresses in the tags, metadata and tagged addresses of its row. Sans-IO."""
+"""Rewrites an instance's addresses in a service lookup's answer, for `--mesh-discovery`. Sans-IO.
+
+It replaces them in the tags, the metadata and the tagged addresses.
+"""
 
 import re
 from collections import defaultdict

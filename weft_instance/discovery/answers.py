@@ -1,4 +1,4 @@
-"""Finds the rows of an answer that are in the mesh, and gives them their addresses there. Sans-IO.
+"""Finds the mesh's instances in a lookup and gives them mesh addresses, for `--mesh-discovery`. Sans-IO.
 
 An entry is an instance as /v1/health/service or /v1/catalog/service shows it to the application. Nothing is
 added to it but the failing checks of its sidecar.

@@ -1,6 +1,7 @@
-"""Lets an application without a token find services and register itself with its service's local secret.
+"""Adds the service's local secret (a node-local token) to `--mesh-discovery` requests that have no token.
 
-The application never sees the secret, so it goes only to routes whose answers cannot hold one.
+So an application can find services and register itself without one. The application never sees the secret, so
+it goes only to routes whose answers cannot hold one.
 """
 
 from aiohttp import web

@@ -1,4 +1,4 @@
-"""Answers /v1/health/service and /v1/catalog/service.
+"""Answers /v1/health/service and /v1/catalog/service for `--mesh-discovery`, with addresses in the mesh.
 
 An answer depends on several reads. The application's token reads the instances, with its own query. The
 supervisor's token reads their sidecars, because an application that may not see a sidecar would otherwise be

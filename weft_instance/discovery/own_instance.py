@@ -1,4 +1,4 @@
-"""Answers the routes by which an application registers itself, reports its health and leaves.
+"""Answers the `--mesh-discovery` routes by which an application registers, reports its health and leaves.
 
 Each begins with a write that carries the token of the application's request, so the agent decides on it.
 Only what the application has made is ever removed for it: an operator's checks and maintenance stay.

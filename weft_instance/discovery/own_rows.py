@@ -1,4 +1,4 @@
-"""Which of an application's registrations describes its instance, and the rows of the others. Sans-IO.
+"""Maps an application's own registrations under `--mesh-discovery` to catalog entries ("rows"). Sans-IO.
 
 The instance's row has the default port, so it stands for the newest registration of that port. Each further
 one is a row without a sidecar, at the instance's address. The view leads from it to the instance's sidecar.

@@ -1,4 +1,7 @@
-"""Sends requests to the registry. It adds no token: each request carries that of whoever asks."""
+"""The HTTP client with which the API of `--mesh-discovery` sends requests on to the registry.
+
+It adds no token: each request carries that of whoever asks.
+"""
 
 import ssl
 from collections.abc import Iterable, Mapping

@@ -1,4 +1,7 @@
-"""What the view has promised to its application, and must remember for as long as that runs. Sans-IO."""
+"""The saved state of `--mesh-discovery`: the addresses given to the application, and its registrations.
+
+It must last for as long as the application runs. Sans-IO.
+"""
 
 import hashlib
 import itertools

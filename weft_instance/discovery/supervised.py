@@ -1,4 +1,4 @@
-"""What the view needs from the supervisor of its instance."""
+"""The interface by which the HTTP API of `--mesh-discovery` calls the supervisor of its instance."""
 
 from collections.abc import Sequence
 from typing import Any, Protocol

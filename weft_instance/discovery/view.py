@@ -1,4 +1,8 @@
-"""The HTTP server of the view. It passes each request on to the registry, unless it answers that itself."""
+"""The Consul HTTP API (the "view") that `--mesh-discovery` serves to an application on loopback.
+
+It answers service lookups with addresses that lead into the mesh, and handles the application's own
+registration and checks. It passes other requests on to the registry.
+"""
 
 import asyncio
 import logging

@@ -1,4 +1,7 @@
-"""An application that listens may still warm up. Its registration says that it is ready. Sans-IO."""
+"""Under `--mesh-discovery`, holds calls back from an application that listens but may still warm up. Sans-IO.
+
+It counts as ready once it has registered itself, or after `WAIT_S`.
+"""
 
 import math
 

@@ -1,6 +1,7 @@
-"""The rule that closes ports to other machines. Everything here blocks, and raises EnvironmentProblem.
+"""The nftables rule that closes applications' ports to other machines.
 
 It is loaded twice. One table outlasts this process. The other belongs to it, so no `flush ruleset` takes it.
+Everything here blocks, and raises EnvironmentProblem.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""Clears what killed instances have left in the way of a new one."""
+"""Clears the nftables rules that killed instances have left in the way of a new instance's ports."""
 
 import contextlib
 import re

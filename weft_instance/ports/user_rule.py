@@ -1,7 +1,8 @@
-"""The rule that refuses other users at upstreams. Everything blocks, and raises EnvironmentProblem.
+"""The nftables rule (a "guard") that admits only the application's users to its sidecar's upstream ports.
 
 A guard is for one socket, and ends once that no longer listens. So nobody can block an address without
-holding it. The rule is loaded twice, as the `firewall`'s is.
+holding it. The rule is loaded twice, as the `firewall`'s is. Everything here blocks, and raises
+EnvironmentProblem.
 """
 
 import contextlib

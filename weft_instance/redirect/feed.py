@@ -1,4 +1,7 @@
-"""Gets the catalog's addresses that a redirect must catch from its sidecar. The holder has no token."""
+"""Receives from a sidecar the instance addresses that its transparent proxy's nftables rules must intercept.
+
+The process that holds the rules has no token with which to read the catalog.
+"""
 
 import contextlib
 import selectors

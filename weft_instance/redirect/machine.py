@@ -1,4 +1,4 @@
-"""Looks up the programs, users, slices, routes and listeners that a redirect needs."""
+"""Looks up the programs, users, slices, routes and listeners that a transparent proxy's rules need."""
 
 import pwd
 import re

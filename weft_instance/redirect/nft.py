@@ -1,4 +1,4 @@
-"""Runs nft. Everything here raises EnvironmentProblem."""
+"""Runs `nft` to load and list a transparent proxy's rules. Everything here raises EnvironmentProblem."""
 
 import contextlib
 import re

@@ -1,4 +1,4 @@
-"""The nftables commands of one service's redirect. Sans-IO.
+"""The nftables commands that redirect one application's connections to its sidecar. Sans-IO.
 
 The redirect table belongs to the process that loads it. Others cannot flush it, and the kernel deletes it
 when that process ends. The guard table stays, and refuses the connections that nothing has redirected.

@@ -1,4 +1,7 @@
-"""Keeps the rules of `weft run --redirect` loaded. They live in the runner, so that they outlast a proxy."""
+"""Keeps the transparent proxy's nftables rules loaded under `weft run --redirect`.
+
+They live in the process of `weft run` itself (the runner), so that they outlast a proxy.
+"""
 
 import time
 

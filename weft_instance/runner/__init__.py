@@ -1,4 +1,5 @@
-"""The runner of `weft run`: it owns the application, and keeps a proxy running. Begin with `runner.py`.
+"""The runner is the process of `weft run`: it owns the application, and keeps a proxy running beside it.
 
-Each service pays for what this package imports. So it has no asyncio, no dataclasses and no library.
+Each service pays for what this package imports. So it has no asyncio, no dataclasses and no library. Begin
+with `runner.py`.
 """

@@ -1,4 +1,4 @@
-"""The channel between a runner and its proxy: messages of JSON with sockets, over SOCK_SEQPACKET.
+"""The channel between `weft run` (the runner) and its proxy process: JSON with sockets, over SOCK_SEQPACKET.
 
 runner to proxy   {"held": ADDRESS} with its sockets, for each address; then {"notes": ..., "hold_s": ...}
                   {"step": ...}, a request as on the control socket

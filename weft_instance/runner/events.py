@@ -1,4 +1,4 @@
-"""The runner's event loop: signals and sockets, without asyncio."""
+"""The event loop of `weft run`'s own process: signals and sockets, without asyncio."""
 
 import contextlib
 import selectors

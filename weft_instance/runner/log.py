@@ -1,4 +1,7 @@
-"""The runner's few log lines, in the form of Weft's other logs. Their library would treble its memory."""
+"""The few log lines of `weft run` itself, in the form of Weft's other logs.
+
+Their library would treble its memory.
+"""
 
 import contextlib
 import json

@@ -1,4 +1,7 @@
-"""Turns `weft run` into a runner: a fresh Python in the same process, which has loaded nothing else."""
+"""Turns `weft run` into the runner, the small parent of the application and its proxy.
+
+That is a fresh Python in the same process, which has loaded nothing else.
+"""
 
 import contextlib
 import json

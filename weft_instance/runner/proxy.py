@@ -1,4 +1,4 @@
-"""Keeps one proxy process running for a runner, and holds its sockets and its notes between two."""
+"""Keeps the proxy process of `weft run` running, and holds its sockets and its notes while it restarts."""
 
 import contextlib
 import math

@@ -1,4 +1,4 @@
-"""Runs an application beside its proxy, by the steps with which an application's unit does so.
+"""The main loop of `weft run`: runs an application beside its proxy, by the same steps as a systemd unit.
 
 It waits for the proxy and the upstreams, and starts the application. On a signal, it has the instance
 drained, and stops the application. Once that has ended, the proxy leaves the mesh. No fate of the proxy stops

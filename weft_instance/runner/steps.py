@@ -1,4 +1,7 @@
-"""The steps of an application's life, which its unit or its runner asks of the supervisor. Sans-IO."""
+"""The requests, such as "drain", from `weft run` or a systemd unit to an instance's supervisor. Sans-IO.
+
+They are the steps by which an application starts and stops, and by which its sidecar is replaced.
+"""
 
 from enum import StrEnum
 

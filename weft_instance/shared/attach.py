@@ -1,4 +1,7 @@
-"""Hands the instance of this unit to a shared proxy, and turns this process into its stand-in."""
+"""Hands the instance of a `weft-service@` unit to a shared proxy, one process with several sidecars.
+
+The unit's own process then becomes the stand-in, a shell script that acts for the instance in its unit.
+"""
 
 import contextlib
 import fcntl

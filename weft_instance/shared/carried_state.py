@@ -1,4 +1,7 @@
-"""Carries an instance's saved state between its unit's directory and a proxy's, which has another user."""
+"""Copies an instance's saved state between its systemd unit's directory and that of a shared proxy.
+
+The proxy, which runs the sidecars of several instances, has another user.
+"""
 
 import contextlib
 import os

@@ -1,4 +1,4 @@
-"""What a unit and a shared proxy say to each other, in lines on a Unix socket. Sans-IO.
+"""The lines on a Unix socket between an instance's systemd unit and the proxy that runs its sidecar. Sans-IO.
 
 proxy to unit   its `Greeting`
 unit to proxy   `replace KEY`, if it runs another build; the proxy hangs up once its successor accepts

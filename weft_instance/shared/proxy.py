@@ -1,4 +1,7 @@
-"""The composition root of a shared proxy: it accepts units, and runs the instance of each as a tenant."""
+"""The composition root of a shared proxy: one process that runs the sidecars of several instances.
+
+It accepts connections from their systemd units, and runs the instance of each as a tenant.
+"""
 
 import asyncio
 import contextlib

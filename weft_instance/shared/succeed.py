@@ -1,4 +1,7 @@
-"""The stand-in runs this for a hot restart, with the successor's command. Its environment is the input."""
+"""A script that starts the new process in a hot restart of an instance that a shared proxy runs.
+
+`stand_in.sh` runs it in the instance's unit, with the successor's command. Its environment is the input.
+"""
 
 import json
 import os

@@ -1,4 +1,7 @@
-"""The home of an instance in a shared proxy. The stand-in in the instance's unit acts for it."""
+"""A shared proxy's connection to the systemd unit of one of its instances. It is that instance's `Home`.
+
+The stand-in, a shell script in that unit, acts there for the instance.
+"""
 
 import asyncio
 import contextlib

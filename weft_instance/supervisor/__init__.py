@@ -1,1 +1,4 @@
-"""Runs an instance in one process: its registration, health and sidecar. Begin with `supervisor.py`."""
+"""The supervisor runs one instance's registration, health checks and sidecar in one process.
+
+Begin with `supervisor.py`.
+"""

@@ -1,4 +1,4 @@
-"""The words for an application whose port other machines reach, where no intention guards it. Sans-IO."""
+"""The messages for an application whose port other machines can reach, bypassing its intentions. Sans-IO."""
 
 from collections.abc import Mapping, Sequence
 

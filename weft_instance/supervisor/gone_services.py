@@ -1,7 +1,8 @@
-"""Finds the services of mesh discovery that have left the catalog, so that their upstreams can make room.
+"""Finds the upstreams that `--mesh-discovery` has added for services that have since left the catalog.
 
-An application may hold an address for as long as it runs, and never look it up again. So neither age nor
-idleness shows that an upstream is spare, but only that its calls have nowhere to go.
+They can make room for new ones. An application may hold an address for as long as it runs, and never look it
+up again. So neither age nor idleness shows that an upstream is spare, but only that its calls have nowhere to
+go.
 """
 
 from collections.abc import Sequence

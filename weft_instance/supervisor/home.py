@@ -1,4 +1,4 @@
-"""What a supervisor needs from the process that it runs in, and from that one's service manager."""
+"""A supervisor's access to its process and to systemd: signals, notifications and sockets."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Runs the view of `--mesh-discovery`, and keeps its promise: an address that it has named leads to one row.
+"""Runs the HTTP API of `--mesh-discovery`, and keeps each address that it gives out tied to one catalog row.
 
 Each service that the application finds becomes an upstream of the registration. Its rows do not.
 If the registration is full, services that have gone make room.

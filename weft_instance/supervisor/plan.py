@@ -1,4 +1,4 @@
-"""What a supervisor runs, and the form in which `weft run` passes that through its runner."""
+"""A supervisor's settings, and the encoding in which `weft run` passes them and the instance to its proxy."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""Asks the registry whether a route leads to the instance."""
+"""Asks the registry whether the routes of a service send any calls to this instance, and if not, why."""
 
 from typing import TYPE_CHECKING
 

@@ -1,6 +1,7 @@
-"""Gives out the addresses of rows, once they are saved and the sidecar serves them.
+"""Gives out a loopback address for each instance (catalog row) found by `--mesh-discovery`.
 
-One task works for all look-ups that wait. So a burst of them costs a few registrations, not one each.
+It does so once the address is saved and the sidecar serves it. One task works for all look-ups that wait. So
+a burst of them costs a few registrations, not one each.
 """
 
 import asyncio

@@ -1,4 +1,7 @@
-"""The proxy's end of the channel to its runner. `weft_instance/runner/channel.py` has the protocol."""
+"""A proxy's end of the channel to its parent, `weft run`.
+
+`weft_instance/runner/channel.py` has the protocol.
+"""
 
 import asyncio
 import socket

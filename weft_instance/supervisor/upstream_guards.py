@@ -1,4 +1,7 @@
-"""Has the kernel refuse other users at the upstreams' listeners. Where that fails, the sidecar checks."""
+"""Has nftables admit only the application's users to the sidecar's upstream ports.
+
+Where that fails, the sidecar checks the user itself.
+"""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Compares a plan with what a registry holds."""
+"""Compares the plan of a migration with what a registry holds, and orders the writes."""
 
 import hashlib
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""The requests that bring the bridge's part of a registry up to date. They touch nothing else."""
+"""The requests that update what `weft migrate bridge` keeps in Consul or Weft. They touch nothing else."""
 
 from collections.abc import Iterator
 from typing import NamedTuple

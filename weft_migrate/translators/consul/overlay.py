@@ -1,4 +1,4 @@
-"""Handles the fail-over targets and intention sources that the bridge adds to the user's config entries.
+"""The failover targets and intention sources that `weft migrate bridge` adds to the user's config entries.
 
 `weft migrate` ignores these additions when it compares entries, and preserves them when it writes.
 """

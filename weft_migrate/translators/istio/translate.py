@@ -1,4 +1,4 @@
-"""Translates each kind of resource, in the order in which they build on each other."""
+"""Translates Istio's resources into a migration plan, kind by kind, as they build on each other."""
 
 from collections.abc import Sequence
 
