@@ -1,4 +1,8 @@
-"""The right to run instances on one node. Unlike service:write, it changes no rule and acts nowhere else."""
+"""The right to register and run service instances on one node, without an ACL token that grants it.
+
+An agent has it, as do an instance's credential and a service on the machine's allowlist (`weft machine`).
+Unlike service:write, it changes no rule and acts nowhere else.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

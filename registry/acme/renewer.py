@@ -1,4 +1,4 @@
-"""The leader's loops that order certificates, ask when to renew them, and delete needless spares."""
+"""The leader's loops that order ACME certificates, ask when to renew them, and delete unneeded old ones."""
 
 import asyncio
 import random

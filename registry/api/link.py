@@ -1,4 +1,4 @@
-"""The server's end of the links on which agents send their requests.
+"""The server's end of the WebSockets ("links") on which agents forward API requests.
 
 A link grants no rights. Each request has the peer address of the request that opened the link.
 It passes the same guards, limits and audit as any other request.

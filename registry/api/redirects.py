@@ -1,4 +1,7 @@
-"""The redirects of Go's HTTP server, on which Consul's clients rely without knowing it."""
+"""HTTP 301 redirects to the canonical form of an API path, such as from `/v1/kv` to `/v1/kv/`.
+
+Go's HTTP server sends them, so Consul's clients rely on them without knowing it.
+"""
 
 import posixpath
 

@@ -1,4 +1,4 @@
-"""Gives a write its effect, and refuses one that does what its writer has not asked for.
+"""Handles `?effect` on API writes: reports who gains or loses access, and refuses unaccepted side effects.
 
 Only a request with `?effect` is refused so, or gets the effect in its answer. Consul's clients send none.
 """

@@ -1,4 +1,4 @@
-"""Runs a cluster's restore of its own snapshot on a draft, to learn what it would do to access."""
+"""Dry-runs the restore of a cluster's own snapshot, to learn who would gain or lose access by it."""
 
 import asyncio
 from collections.abc import Sequence

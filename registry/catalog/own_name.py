@@ -1,7 +1,8 @@
-"""How a supervisor's sidecar is listed under its own name. Sans-IO.
+"""Hides a supervised sidecar's tags and metadata when the catalog lists it under its own name. Sans-IO.
 
-It has its application's tags and metadata, for Connect queries and subsets. But a router or a scraper that
-selects services by them must not find a second service, at a port that takes only mutual TLS.
+A supervisor, such as `weft run`, registers its sidecar with the application's tags and metadata, for Connect
+queries and subsets. But a router or a scraper that selects services by them must not find a second service,
+at a port that takes only mutual TLS.
 """
 
 from typing import TYPE_CHECKING

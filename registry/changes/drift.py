@@ -1,4 +1,4 @@
-"""Finds what has happened to a folder's entries since its owner's last apply."""
+"""Finds where `weft apply` of a folder would overwrite what others have changed since its last apply."""
 
 from collections.abc import Iterable
 from typing import NamedTuple

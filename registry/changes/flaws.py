@@ -1,4 +1,4 @@
-"""Refuses a setting that would narrow or guard something and has no effect, or that is sure to fail calls.
+"""Refuses a config entry with a limit or an access control that has no effect, or that is sure to fail calls.
 
 Only the API calls this, and only what a write adds is refused. So a stored entry can be written again, and an
 old mistake in it never holds up a new deny.

@@ -1,4 +1,4 @@
-"""Names the settings that have no effect where they stand, or a surprising one."""
+"""Finds the settings of a config entry that have no effect where they stand, or a surprising one."""
 
 from collections.abc import Callable
 

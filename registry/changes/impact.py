@@ -1,4 +1,4 @@
-"""Finds the measured calls that a plan touches, and those that it would deny."""
+"""Finds the measured calls that a planned config change affects, and those that it would deny."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping

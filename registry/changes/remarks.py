@@ -1,4 +1,4 @@
-"""What a write is told about its settings."""
+"""The types of remarks on a config entry's fields: a `Flaw` refuses the write, and the others only warn."""
 
 from collections.abc import Iterator
 from typing import NamedTuple

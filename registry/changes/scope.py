@@ -1,4 +1,4 @@
-"""Finds what a plan touches, by comparing each proxy's compiled configuration before and after it.
+"""Finds the calls that a planned config change affects, by comparing each proxy's old and new configuration.
 
 An edge is a pair of a caller and a called service. A difference in an upstream, a listener or a linked
 service identifies the edges that it affects. For any other difference, the `Affects` annotations of the

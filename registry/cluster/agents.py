@@ -1,4 +1,4 @@
-"""Reports the agents' leases to the leader, and writes the leader's verdicts to the log.
+"""Failure detection of agents: servers report their leases to the leader, which logs who is alive.
 
 Each server reports its changes every TICK_S. The log records only that an agent is alive, silent, dead or
 gone. `registry/liveness` has the rules.

@@ -1,4 +1,4 @@
-"""Divides a target's instances by their version, while a canary of a version steers its service.
+"""Divides a route's target by the version of its instances, while a canary release of a version steers calls.
 
 The *stable* target takes the original's place. The *new* one gets the canary's share. The *lost* ones have
 the versions that a verdict went against: first the superseded, and then the rejected ones.

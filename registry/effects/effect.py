@@ -1,4 +1,4 @@
-"""The effect of a write: who gains access, who loses it, what ends, and who must confirm the loss."""
+"""The effect of a write: who gains or loses access, what is revoked, and who must confirm the loss."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain

@@ -1,4 +1,7 @@
-"""Tells what the last write of an object took away, so that its repeat asks for the same confirmations."""
+"""Finds the access that the last write of a config entry took away, for a client that repeats that write.
+
+The repeat changes nothing, but asks for the same confirmations that the proxies enforce the loss.
+"""
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence

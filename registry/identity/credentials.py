@@ -1,4 +1,7 @@
-"""Credentials: minted for one instance, shown once, checked at every call."""
+"""Mints, checks and revokes credentials: the secret with which one instance's sidecar calls the servers.
+
+A credential is shown once, and checked at every call.
+"""
 
 import hmac
 from collections.abc import Callable

@@ -1,4 +1,7 @@
-"""Resolves the tokens of peers. Each has the rights of its shared roles, within our ceiling. Sans-IO."""
+"""Resolves the ACL tokens that peer clusters share with us to their rights here. Sans-IO.
+
+Each has the rights of its shared roles, within the ceiling: the policy that we have set as that peer's limit.
+"""
 
 import hmac
 from functools import lru_cache

@@ -1,4 +1,4 @@
-"""Decides which machine holds a member's lease, when a copied data directory has the same certificate.
+"""Tells a cloned agent from a moved one, when two machines claim a node's lease with the same certificate.
 
 A holder id consists of digests that identify a machine (`registry/agent/join/machine_identity.py`). Ids that
 share a digest mean the same machine. The log stores one id for each member, in the field `seat`. An agent

@@ -1,4 +1,8 @@
-"""What an agent or a server grants to the programs of its own machine, by the key in its data directory."""
+"""Authenticates the programs on an agent's or a server's own machine that have no valid ACL token.
+
+They present a local secret, which derives from the key in the data directory, or the expired or deleted token
+that registered their instance. Both are turned into the tokens of `machine_tokens.py`.
+"""
 
 import asyncio
 import math

@@ -1,8 +1,9 @@
-"""The tokens by which a machine acts for one of its programs, and the rights that servers give them. Sans-IO.
+"""The tokens by which a machine acts for a local program with no valid ACL token, and their rights. Sans-IO.
 
-Only its own machine can check a local secret, or recognise a token that has ended. It then passes the request
-on with a *machine token*: its node and what the program may claim, signed with the secret that the machine
-shares with the servers. The servers store no such token, and judge each use by their present state.
+Such a program has a local secret (for a service on the machine's allowlist), or an expired or deleted token.
+Only its own machine can check those. It then passes the request on with a *machine token*: its node and what
+the program may claim, signed with the secret that the machine shares with the servers. The servers store no
+such token, and judge each use by their present state.
 """
 
 import hmac

@@ -1,4 +1,7 @@
-"""A server's part in the access of instances: it records who registers them, on any node and on its own."""
+"""Records which token registers each instance, on any node, so that the instance can outlive that token.
+
+This is the server's subclass of `machine_access.py`, so it also serves the programs of the server's machine.
+"""
 
 import hmac
 from collections.abc import Callable

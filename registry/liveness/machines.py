@@ -1,4 +1,4 @@
-"""Decides on the leader whether the machines of ephemeral agents without a lease still run. Sans-IO.
+"""Decides on the leader whether the machine of a silent `--ephemeral` agent still runs. Sans-IO.
 
 A silent agent does not prove that its machine is dead, so the leader also asks every server for the node's
 sidecars, and dials the proxies that are connected to no server. It counts only the silence that it has

@@ -1,4 +1,4 @@
-"""Decides the leader's verdict on one agent. Sans-IO.
+"""Decides on the leader whether one agent is alive, silent, dead or gone. Sans-IO.
 
 heard    in the catalog                    verdict
 yes      passing, and was never silent     none

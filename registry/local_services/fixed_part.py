@@ -1,4 +1,4 @@
-"""The part of a registration that only a token may change: who the instance is, and where. Sans-IO."""
+"""The fields of a registration that only an ACL token may change: who the instance is, and where. Sans-IO."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Finds the settings of a proxy's registration that would narrow or guard something, but do not. Sans-IO."""
+"""Finds and refuses limits and access controls in a proxy's registration that have no effect. Sans-IO."""
 
 from collections.abc import Iterator
 

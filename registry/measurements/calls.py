@@ -1,4 +1,4 @@
-"""The one record of calls that is judged, and the measures by which a call is bad. Sans-IO."""
+"""Counts of calls by how they ended, and the kinds of bad calls that can cause a rollback. Sans-IO."""
 
 import math
 from bisect import bisect_left

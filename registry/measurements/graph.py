@@ -1,4 +1,4 @@
-"""Builds the call graph from the tallies of a window."""
+"""Builds the service graph: sums the sidecars' call counters into one link for each pair of services."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Dates the reports that waited while the server stood still, and keeps the times whose reports are missing.
+"""Estimates when sidecars made the reports that queued while the server stalled, and tracks gaps in reports.
 
 A report carries no time, so a sidecar cannot choose when its calls count. Times are monotonic seconds.
 """

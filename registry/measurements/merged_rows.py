@@ -1,4 +1,4 @@
-"""Merges the rows that several reports have for one key, and divides them by time again. Sans-IO.
+"""Merges the counters of several sidecar reports for `window.py`, and divides them by time again. Sans-IO.
 
 The latency histogram is most of a row, so the reports share one. Their other counters keep their time.
 """

@@ -1,4 +1,7 @@
-"""Measures the calls to one target: all since the start, the recent ones, and those open now."""
+"""Collects the sidecars' reports of the calls to one target, for a canary or `weft apply --watch`.
+
+It has all calls since the start, the recent ones, and those open now.
+"""
 
 import math
 from collections.abc import Mapping

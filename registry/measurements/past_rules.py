@@ -1,4 +1,7 @@
-"""Finds the rules behind a step of the history. The repair may have removed them before the step ends."""
+"""Keeps the last minute's intentions and config entries, to name the rule that refused a past call.
+
+An operator may have removed that rule before the traffic history records the call's interval.
+"""
 
 from collections import deque
 from operator import is_

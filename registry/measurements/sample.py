@@ -1,4 +1,4 @@
-"""The calls to one version or on one edge, as each sidecar reports them. Sans-IO.
+"""The calls to one version or between two services, as each sidecar reports them, for rollbacks. Sans-IO.
 
 Any one sidecar may be wrong or lie. So a call is confirmed only by two witnesses: both sides of the call, or
 two callers. A plaintext caller has no sidecar, so the called side speaks for both.

@@ -1,4 +1,4 @@
-"""Classifies the health of a flow, and finds the intention, experiment or config entry that explains it."""
+"""Rates the health of the calls between two services, and finds the rule or experiment that explains it."""
 
 from collections.abc import Callable, Sequence
 from enum import IntEnum

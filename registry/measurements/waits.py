@@ -1,4 +1,4 @@
-"""Adds the waits on TCP connections to the flows, and compares each edge with its own past. Sans-IO.
+"""Detects unusual waits on TCP connections, by comparing each pair of services with its past. Sans-IO.
 
 A query that blocks on purpose looks like one that a lock holds up, and either may last any time. So a
 wait's length tells little, but the number of *blocked* connections does: the workers of a queue block as many

@@ -1,6 +1,7 @@
-"""The reports of the last minute, as one row for each key and step of time. Times are monotonic seconds.
+"""A sliding window of the sidecars' call reports of the last minute: a row for each key and step of time.
 
-A row keeps the time of its counters to a tenth of a step, and that of its latencies to the step.
+A row keeps the time of its counters to a tenth of a step, and that of its latencies to the step. Times are
+monotonic seconds.
 """
 
 import math

@@ -1,4 +1,7 @@
-"""Finds the guards between callers and services, compiling only the parts that each query needs."""
+"""Finds the access controls ("guards") that a caller must pass to reach a service.
+
+Intention checks and change plans use it. It compiles only the parts that each query needs.
+"""
 
 from functools import partial
 from typing import NamedTuple

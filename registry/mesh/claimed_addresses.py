@@ -1,4 +1,4 @@
-"""Which real addresses of the catalog a redirect may catch, and for which callers. Sans-IO.
+"""Decides which real addresses of instances `weft redirect` may intercept, and for which callers. Sans-IO.
 
 Anybody can register any address. So each row *claims* the addresses at which clients would dial it, and an
 address is caught only if all claims to it agree. Those of a lost node end once another node has its address.

@@ -1,7 +1,7 @@
-"""Keeps a guard on a named port in force at an instance that lacks the name.
+"""Keeps an intention or authorizer for a named port in force at an instance that has no port of that name.
 
-The guarded port may then be any of the instance's ports, apart from those that the same entry names. Such a
-port is *in doubt*, and gets the guard.
+The protected port may then be any of the instance's ports, apart from those that the same entry names. Such a
+port is *in doubt*, and gets that access control.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,4 +1,4 @@
-"""Compiles a service's authoriser and its PROXY header."""
+"""Compiles a service's external authorizer (ext_authz) and PROXY protocol settings for its proxies."""
 
 from collections.abc import Iterator
 

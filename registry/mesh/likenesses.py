@@ -1,4 +1,8 @@
-"""Tells a proxy that follows rows which endpoints may take each other's calls."""
+"""Adds to each endpoint its "likenesses": hashes of its instance's tags and metadata.
+
+Only a proxy with the feature `rows` gets them: its application picks instances from the catalog itself.
+Endpoints with the same likeness may take each other's calls. See docs/design/rows.md.
+"""
 
 import zlib
 from collections import defaultdict

@@ -1,4 +1,6 @@
-"""Tells since which catalog index a proxy must be current, to enforce today's access rules. Sans-IO.
+"""Finds the catalog index at which a caller's access to a service was last restricted ("narrowed"). Sans-IO.
+
+A proxy whose configuration is older may not enforce today's access rules.
 
 The catalog keeps no old rules. So any change of a condition that a caller must meet counts as narrowing.
 """

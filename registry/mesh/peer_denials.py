@@ -1,4 +1,4 @@
-"""Applies our intentions to a caller's ways into peers. The caller's own proxy must enforce them.
+"""Applies our intentions to the routes ("ways") from a caller into peer clusters, for its proxy to enforce.
 
 A caller that is denied does not get the way. One that has permissions gets it with a `PeerCheck`, if its
 proxy can apply that, and otherwise does not get it either.

@@ -1,4 +1,8 @@
-"""Explains how a caller reaches a service of another cluster, or which prerequisite is missing."""
+"""Explains whether a service can call its upstreams in peer clusters, and whether peers can call it.
+
+It gives the network path, or the missing prerequisite. The results feed `/v1/mesh/proxy/:service`, which
+`weft explain` and `weft doctor` read.
+"""
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""Finds the ways by which a local name leads into peers, and whose intentions decide on each.
+"""Finds the routes ("ways") by which a local service name leads into peers, and whose intentions apply.
 
 A peer's sidecars do not know our intentions. So the whole decision for a local name also holds wherever its
 router, its splitter or its fail-over leads into a peer. A name that only redirects to a peer has no service

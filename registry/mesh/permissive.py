@@ -1,4 +1,4 @@
-"""Permissive mode: who may turn it on, and where a sidecar then listens in plaintext."""
+"""Permissive mutual TLS, where a sidecar also admits plaintext: who may enable it, and where it listens."""
 
 from ipaddress import ip_address
 

@@ -1,8 +1,8 @@
-"""Makes an intention's guards cover each spelling that an application may read as their path.
+"""Extends an intention's path rules to each spelling that an application may read as the same path.
 
-Express ignores a path's case and its last slash, and ASP.NET does so for gRPC methods too. The guards are the
-denies, and the JWTs that a wider allow must not void. An allow is never widened. The other spellings become
-plain permissions, so every data plane enforces them.
+Express ignores a path's case and its last slash, and ASP.NET does so for gRPC methods too. This covers the
+denies, and the JWT requirements that a wider allow must not void. An allow is never widened. The other
+spellings become plain permissions, so every data plane enforces them.
 """
 
 import re

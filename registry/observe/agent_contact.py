@@ -1,4 +1,4 @@
-"""Makes the agents forget the old rights of tokens, and names those that may still go by them.
+"""Tells agents to drop the cached ACL tokens that have lost rights, and names the agents that do not confirm.
 
 Only an agent that may have cached such a token is asked. A lease outlasts a cut link by seconds, so only its
 answer counts.

@@ -1,4 +1,7 @@
-"""Waits briefly for the places that must enforce a loss of access, and names those that do not confirm it."""
+"""Waits briefly for proxies and peers to confirm a deny or a revocation, and names those that do not.
+
+`/v1/mesh/enforcement` reports them.
+"""
 
 import asyncio
 import time

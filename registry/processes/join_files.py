@@ -1,4 +1,6 @@
-"""Keeps `agents.join` on every server, and `services.token` if the cluster has that token.
+"""Keeps two token files current on every server: `agents.join`, and `services.token` if the cluster has it.
+
+The first holds the join token for new agents, and the second an ACL token that may register any service.
 
 A valid file stays, and pins the current roots. An invalid file gets the cluster's token, or is removed if
 that token was revoked. Only `--share-dir` makes the token of `services.token`. Up to 0.5.0, `--init` did.

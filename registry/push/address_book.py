@@ -1,4 +1,4 @@
-"""The catalog's addresses that redirects catch, as resources for the proxies that ask for them. Sans-IO.
+"""The real addresses of instances that `weft redirect` intercepts, for the proxies that ask. Sans-IO.
 
 The book is one server's own view. It opens when the first such proxy subscribes, and then follows the catalog
 node by node. It also remembers the addresses of instances that have just gone, which the catalog does not.

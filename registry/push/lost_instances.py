@@ -1,4 +1,4 @@
-"""Keeps a caller whose access has narrowed away from the instances that may not know of it. Sans-IO.
+"""Keeps a newly denied or restricted caller away from instances whose sidecar may have old rules. Sans-IO.
 
 Callers go on using an instance whose agent is lost. If its sidecar is cut off too, it enforces old rules.
 """

@@ -1,4 +1,7 @@
-"""Asks the servers what the proxies of lost nodes have confirmed, and pushes the result to their callers."""
+"""Asks the servers which access rules the proxies on nodes with a silent agent have confirmed.
+
+This loop runs on each server. It feeds `lost_instances.py`, and pushes the result to those proxies' callers.
+"""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""The messages that wait to be written to one stream."""
+"""A small asyncio queue for the messages that wait to be written to one proxy's gRPC stream."""
 
 import asyncio
 

@@ -1,4 +1,7 @@
-"""The one task that makes the deltas of all proxies of a server, for a few milliseconds in each turn."""
+"""The one task that builds the configuration updates ("deltas") for all proxies of a server.
+
+It runs for a few milliseconds in each turn of the event loop.
+"""
 
 import asyncio
 import contextlib

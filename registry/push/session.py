@@ -1,4 +1,4 @@
-"""Computes the deltas of one subscription. Sans-IO.
+"""Computes the incremental configuration updates ("deltas") for one proxy's stream. Sans-IO.
 
 At most one delta is unacknowledged, and later changes are folded into the next. A refused delta is not sent
 again until the configuration changes. Its intentions, roots and revocations follow in a delta of their own,

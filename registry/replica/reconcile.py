@@ -1,4 +1,7 @@
-"""Each server's part in the membership: the leader runs autopilot, and every server speaks for itself."""
+"""Keeps Raft's membership current: the leader runs autopilot, and each server updates its own address.
+
+A server that is about to stop also offers to give up its vote.
+"""
 
 import asyncio
 from collections.abc import Callable

@@ -1,1 +1,4 @@
-"""Judges canaries, watched changes and experiments by their calls, and takes back what does harm."""
+"""Automatic rollback: the leader judges canaries, config changes and chaos experiments by their traffic.
+
+It rolls back or stops what does harm. Config changes are judged under `weft apply --watch`.
+"""

@@ -1,1 +1,1 @@
-"""The rotation of the servers' root. `docs/design/cluster.md` gives its reasons."""
+"""Rotates the root CA of the servers' own TLS certificates. `docs/design/cluster.md` gives the reasons."""

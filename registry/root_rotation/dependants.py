@@ -1,4 +1,4 @@
-"""Names all that would lose the servers if their old root were retired now. Sans-IO.
+"""Lists the machines, proxies, peers and join tokens that still need the servers' old root CA. Sans-IO.
 
 Only a confirmation counts: whoever is off or cut off is named, although it may have the new root.
 """

@@ -1,4 +1,5 @@
 """The gRPC API for sidecars, agents, servers and peers. Begin with `server`, which lists the services.
 
-`session` is the delta protocol without IO, and `mesh` drives it. `respond` maps errors to gRPC statuses.
+`mesh` serves the sidecars' configuration streams, whose delta protocol is in `push/session.py`. `respond`
+maps errors to gRPC statuses.
 """

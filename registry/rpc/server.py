@@ -1,4 +1,8 @@
-"""The gRPC listener: TLS with the registry's own certificate, bounded messages, keepalive."""
+"""A server's three gRPC listeners, each with TLS, bounded messages and keepalive.
+
+`--grpc-port` serves sidecars, servers and peers. `--agent-port` serves agents. `--peering-port` serves only
+the peers that arrive through mesh gateways.
+"""
 
 import socket
 from typing import Any

@@ -1,4 +1,4 @@
-"""The headers that no caller may write, and the filter that drops them at an exposed path."""
+"""The identity headers that only Envoy may set, and the filter that drops a caller's at an exposed path."""
 
 from weft.pb.vendor.envoy.v3.core_pb2 import TypedExtensionConfig
 from weft.pb.vendor.envoy.v3.header_mutation_pb2 import HeaderMutation

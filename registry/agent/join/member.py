@@ -1,4 +1,8 @@
-"""Runs an agent's lease and recovery, and reports the state of its membership."""
+"""Keeps a joined agent in its cluster, and reports the state of its membership.
+
+It runs `keepalive`, whose heartbeats hold the agent's lease at a server, and `recovery`, which acts when no
+server grants one.
+"""
 
 import asyncio
 import os

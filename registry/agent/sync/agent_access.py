@@ -1,4 +1,8 @@
-"""An agent's part in the access of its instances: it recognises the tokens that have registered them."""
+"""Lets local programs keep their instances registered at an agent after their token expired or was deleted.
+
+The agent recognises the token that registered an instance, also while no server answers. This is the agent's
+subclass of `identity/machine_access.py`.
+"""
 
 from collections.abc import Callable, Iterable
 from pathlib import Path

@@ -1,4 +1,7 @@
-"""Caches recent responses for when no server answers. Both bytes and entries are bounded. Sans-IO.
+"""An agent's cache of service discovery responses, for when no server answers. Sans-IO.
+
+It holds DNS answers, and `?cached` or `?stale` reads of the catalog, health, prepared query results and CA
+roots. Both bytes and entries are bounded.
 
 A key holds every input of a response: the path, the query, the token, a fingerprint of the token's rules, and
 the accepted encoding. Times are seconds on a monotonic clock.

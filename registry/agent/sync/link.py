@@ -1,4 +1,4 @@
-"""The agent's end of one link: many requests at once on one WebSocket to one server."""
+"""The agent's end of a "link": one WebSocket to one server, which carries many API requests at once."""
 
 import asyncio
 from collections import deque

@@ -1,4 +1,7 @@
-"""Imported roles and tokens as JSON. They look like local ones, and also have a `Home`."""
+"""Renders the ACL roles and tokens that peer clusters share with us as JSON, and refuses writes to them.
+
+They look like local ones, and also have a `Home`, which names the peer.
+"""
 
 from collections.abc import Iterator
 

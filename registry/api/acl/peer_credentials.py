@@ -1,4 +1,8 @@
-"""What a peer's tokens have obtained here ends with the sharing, as it does with a token's deletion."""
+"""Revokes the instance credentials that a peer cluster's ACL tokens have obtained here.
+
+This runs when a peering is deleted, or the peer's shared roles are no longer accepted. It works like the
+deletion of a local token.
+"""
 
 from functools import partial
 

@@ -1,4 +1,7 @@
-"""`/v1/agent/machine`, and the record of who has registered a server's own instances."""
+"""`/v1/agent/machine`: tells local commands the node's name, and the file of the machine's secret key.
+
+It also records which token has registered a server's own instance, if an upgrade or a restore left no record.
+"""
 
 from weft.answers.agent import LocalMachine
 

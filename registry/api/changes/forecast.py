@@ -1,4 +1,7 @@
-"""The part of a plan that comes from the running mesh: warnings, the touched calls, and what is unknown."""
+"""Predicts the effect of planned config entries on live traffic, for `/v1/mesh/plan`, an apply or an undo.
+
+The forecast has warnings, the calls that the change affects, and what is unknown.
+"""
 
 from collections.abc import Iterable, Iterator
 from functools import partial

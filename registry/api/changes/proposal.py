@@ -1,4 +1,4 @@
-"""Reads the body of a plan or an apply, and plans it with the caller's rights."""
+"""Parses the config entries sent to `/v1/mesh/plan` or `/v1/mesh/apply`, and dry-runs them as the caller."""
 
 import zlib
 from dataclasses import replace

@@ -1,4 +1,7 @@
-"""The risks of a plan. Each is a warning, for which an apply is refused unless it accepts the risk."""
+"""Finds the risks of a planned config change, such as overwriting an entry that somebody else has edited.
+
+Each is a warning, for which `/v1/mesh/apply` is refused unless it accepts the risk.
+"""
 
 from collections.abc import Iterable
 

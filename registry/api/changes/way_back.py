@@ -1,4 +1,4 @@
-"""Refuses an operator's rollback or undo that would move calls to a place that cannot serve them."""
+"""Refuses a manual canary rollback or config undo that would send calls where they cannot be served."""
 
 from collections.abc import Sequence
 

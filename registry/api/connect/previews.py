@@ -1,4 +1,7 @@
-"""What a client shows before it writes config entries or an intention. `?shown=` accepts only that."""
+"""The warnings that a client shows its user before it writes config entries or an intention.
+
+A write with `?shown=` names the preview that the user has read, and is refused if its warnings differ.
+"""
 
 from collections.abc import Collection
 

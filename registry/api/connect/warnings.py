@@ -1,4 +1,7 @@
-"""The warnings of a write: the guards that it weakens, and the settings that have no effect."""
+"""Warns when a write of config entries weakens an access control, or has settings without effect.
+
+`/v1/mesh/ignored` lists such settings among the stored entries.
+"""
 
 from collections.abc import Collection, Sequence
 from contextlib import suppress

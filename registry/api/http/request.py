@@ -1,4 +1,4 @@
-"""The request that the guards and the audit log see. It came by HTTP, or on an agent's link."""
+"""The request type of permission checks and the audit log. It came by HTTP, or on an agent's WebSocket."""
 
 import asyncio
 

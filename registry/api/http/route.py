@@ -1,4 +1,4 @@
-"""`Route`, and the options that a declaration can give it."""
+"""`Route` describes one endpoint of the HTTP API: its method, path, handler, permission and options."""
 
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto

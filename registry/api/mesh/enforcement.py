@@ -1,4 +1,4 @@
-"""`/v1/mesh/enforcement`: the places that have not confirmed a loss of access."""
+"""`/v1/mesh/enforcement`: the proxies, agents and peers that have not confirmed a deny or a revocation."""
 
 import asyncio
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""`/v1/impact/instances`: whether a change of instances would take the last destination of calls."""
+"""`/v1/impact/instances`: whether removing or retagging instances would leave calls without any instance."""
 
 from collections.abc import Collection, Iterator
 from dataclasses import replace

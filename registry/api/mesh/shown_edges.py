@@ -1,4 +1,7 @@
-"""The edges that a token sees. All calls between one service and those that it may not read form one edge."""
+"""The edges of the service graph (pairs of a caller and a called service), as one ACL token may see them.
+
+All calls between one service and those that the token may not read form one edge.
+"""
 
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

@@ -1,4 +1,7 @@
-"""The state of some calls in words, with the rule behind it, as far as a token may know them."""
+"""Describes the health of the calls between services, and the rule behind it, for the traffic endpoints.
+
+It shows only what the request's token may read.
+"""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""The names that the gate and the routes of a browser's session share."""
+"""The path, cookie name and header of the web UI's sessions, shared by `gate.py` and `sessions.py`."""
 
 import hashlib
 

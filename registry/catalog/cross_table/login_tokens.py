@@ -1,4 +1,4 @@
-"""A login's token ends with each binding rule that granted it something."""
+"""Deletes the ACL token of a login when a binding rule that granted it something is deleted."""
 
 from ..draft import Draft, on_delete
 from ..state import State

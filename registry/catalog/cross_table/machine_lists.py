@@ -1,4 +1,7 @@
-"""The command that changes a machine's list. Taking an entry off revokes its instances and its secret."""
+"""The command behind `weft machine`, which changes the allowlist of services that a machine may run.
+
+Removing a service revokes its instances there, and its local secret (the stand-in for an ACL token).
+"""
 
 from collections.abc import Collection, Iterable
 from dataclasses import replace

@@ -1,4 +1,7 @@
-"""The watches of `weft apply --watch`. A row holds all that a new leader needs to judge its change."""
+"""Config changes that `weft apply --watch` monitors, and rolls back if they harm calls.
+
+A row holds all that a new leader needs to judge its change.
+"""
 
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,4 +1,7 @@
-"""Credentials of service instances. Ending a credential revokes the leaf certificates issued for it."""
+"""Credentials: the secret of each service instance, with which its sidecar gets certificates.
+
+Revoking a credential revokes the leaf certificates issued for it.
+"""
 
 from dataclasses import dataclass, field, replace
 

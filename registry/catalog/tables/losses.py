@@ -1,4 +1,6 @@
-"""What recent writes have taken away, and which of that is confirmed. Both tables drop their oldest rows.
+"""Tables of the access that recent writes took away, and of which losses are confirmed as enforced.
+
+`/v1/mesh/enforcement` reads them. Both tables drop their oldest rows.
 
 Config entries need no receipts, because their history has the earlier versions.
 """

@@ -1,4 +1,6 @@
-"""The generation of each local secret that has been revoked. Any other secret is of generation 0.
+"""Revokes local secrets, which the services on a machine's allowlist use in place of an ACL token.
+
+A row has the generation of a secret that has been revoked. Any other secret is of generation 0.
 
 Only the secret of the present generation works, so a service that returns to a list has a new one. A row
 outlives the list and the membership, because the machine may join again with the same key.

@@ -1,4 +1,4 @@
-"""What an operator has decided about shared roles: exports, accepted peers, and blocked tokens."""
+"""The settings for sharing ACL roles with peer clusters: exports, accepted peers, and blocked tokens."""
 
 from dataclasses import dataclass, replace
 from typing import Any

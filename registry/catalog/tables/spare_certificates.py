@@ -1,4 +1,4 @@
-"""The certificates that a gateway had, and that its entries no longer give it.
+"""The TLS certificates that an ingress gateway had, and that its entries no longer give it ("spares").
 
 A spare serves until its hosts have a successor. It goes only to the gateway that had it, so a spare gives
 nobody a new key. The log keeps every dropped certificate without reading it. The leader then deletes those

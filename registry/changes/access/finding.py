@@ -1,4 +1,4 @@
-"""One difference in who may reach what."""
+"""`AccessFinding`: one way in which a config change alters who may reach what, and its message."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

@@ -1,4 +1,4 @@
-"""What a change does to the guards at ingress gateways. Yielding None lets other work run."""
+"""Finds how a config change alters access control at ingress gateways. Yielding None lets other work run."""
 
 from collections.abc import Iterator, Sequence
 

@@ -1,4 +1,4 @@
-"""What a change does to the guards at the services' own proxies. Yielding None lets other work run."""
+"""Finds how a config change alters the access controls at sidecars. Yielding None lets other work run."""
 
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Decides for how long the versions that have lost a canary are kept from calls."""
+"""Decides for how long a version that a canary has rolled back or replaced (a "loser") is kept from calls."""
 
 from collections.abc import Collection, Mapping
 

@@ -1,4 +1,4 @@
-"""The automatic rollback of a canary, as a step of the way back."""
+"""The automatic rollback of a canary, as a `Step` that `way_back/runner.py` carries out and checks."""
 
 from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
 

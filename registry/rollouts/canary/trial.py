@@ -1,4 +1,7 @@
-"""One leader's measurements of a canary's step, and what the judge says of them."""
+"""Measures the old and the new version during one step of a canary, and compares their errors and latency.
+
+The measurements belong to one leader.
+"""
 
 import math
 from collections.abc import Iterator, Mapping

@@ -1,1 +1,1 @@
-"""Ends experiments, and counts the faults that they inject."""
+"""Stops fault injection experiments (`weft chaos`) on the leader, and counts the faults that they inject."""

@@ -1,4 +1,4 @@
-"""The leader ends an experiment that has expired, does harm, or has a stop condition without measurements.
+"""Stops a chaos experiment that has expired, does harm, or has a stop condition without measurements.
 
 Sidecars stop their faults at the deadline by themselves. The leader only cleans up, or stops them early.
 """

@@ -1,1 +1,1 @@
-"""The judge of canaries and watched changes: it compares two samples of calls. Sans-IO."""
+"""The "judge": compares two samples of calls to tell if a canary or a config change does harm. Sans-IO."""

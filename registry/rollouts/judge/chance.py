@@ -1,4 +1,4 @@
-"""How surprising a count is, by the likelihood ratio. Sans-IO.
+"""Likelihood-ratio tests of how surprising a count of calls is, so that noise causes no rollback. Sans-IO.
 
 A surprise of s means that chance gives such a result with a probability of about exp(-s) at most. That holds
 for few calls too, unlike standard deviations. A result on the good side is no surprise.

@@ -1,7 +1,7 @@
-"""The one judge: are the new calls better than the old ones, the same, worse, or is that not known? Sans-IO.
+"""Decides whether new calls are better than old ones, the same or worse, or that it is not known. Sans-IO.
 
-A canary compares the new version with the old one, a watch the time after a change with the time before, and
-the way back its result with what it replaced. docs/design/judge.md has the rules in words.
+A canary compares the new version with the old one, `weft apply --watch` the time after a change with the time
+before, and a rollback its result with what it replaced. docs/design/judge.md has the rules in words.
 """
 
 import math

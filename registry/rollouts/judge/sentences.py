@@ -1,4 +1,4 @@
-"""Puts findings into words, for the API, the log and a canary's history. Sans-IO."""
+"""Puts the findings on a canary or a config change into words, for the API, logs and histories. Sans-IO."""
 
 from collections.abc import Sequence
 from itertools import groupby

@@ -1,1 +1,1 @@
-"""Watches a change of config entries, and undoes it if it does harm. Read `runner.py` first."""
+"""`weft apply --watch` on the leader: undoes a config change if it harms calls. Read `runner.py` first."""

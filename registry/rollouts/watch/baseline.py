@@ -1,4 +1,4 @@
-"""Prepares the watch of a change: what the touched edges looked like before it."""
+"""Records the traffic before a config change, as the baseline with which `weft apply --watch` compares."""
 
 import math
 from collections import defaultdict

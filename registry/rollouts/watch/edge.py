@@ -1,4 +1,4 @@
-"""One watched edge: its calls since the change, and what the judge says of them. Sans-IO."""
+"""Measures and judges the calls between two services (an "edge") during `weft apply --watch`. Sans-IO."""
 
 import math
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Judges a watched change, with the time before the change as the old version.
+"""Decides whether a config change under `weft apply --watch` does harm, compared with the time before it.
 
 `edge.py` has each edge's bad calls judged, and `losses.py` the successes that no longer come. A finding names
 what doubt is left that the change is the cause. The least doubtful one decides, by `OUTCOMES`.

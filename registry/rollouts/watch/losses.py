@@ -1,4 +1,4 @@
-"""Decides what the missing successes of one proxy's edges prove. Sans-IO.
+"""Decides whether a drop in one proxy's successful calls proves harm, during `weft apply --watch`. Sans-IO.
 
 A caller that stops looks like an outage. So a loss needs a second sign: bad calls have taken the place of the
 good ones, or the change has altered their listener or ended their export.

@@ -1,4 +1,4 @@
-"""The leader judges each watched change once a second, and undoes one that does harm.
+"""The leader's loop for `weft apply --watch`: judges each change once a second, and undoes a harmful one.
 
 A leader that is new, or whose process was stalled, lacks measurements. So it watches for the whole duration
 again.

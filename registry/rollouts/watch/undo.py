@@ -1,4 +1,4 @@
-"""Plans the undo of a change."""
+"""Plans the writes that revert a change of config entries, for a manual or an automatic undo."""
 
 from collections.abc import Container, Sequence
 from dataclasses import replace

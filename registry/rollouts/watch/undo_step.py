@@ -1,4 +1,4 @@
-"""The automatic undo of a watched change, as a step of the way back."""
+"""The automatic undo of `weft apply --watch`, as a `Step` that `way_back/runner.py` takes and checks."""
 
 from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
 

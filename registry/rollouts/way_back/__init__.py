@@ -1,1 +1,1 @@
-"""The one way back, for the rollback of a canary and the undo of a change. Read `runner.py` first."""
+"""Carries out and checks the automatic rollback of a canary or a config change. Read `runner.py` first."""

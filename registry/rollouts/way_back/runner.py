@@ -1,4 +1,4 @@
-"""Takes the leader's automatic steps back, and checks them.
+"""Runs each automatic rollback of a canary or a config change (a "step") on the leader, and checks it.
 
 A step moves calls only to a destination that is known to serve. Until then it is held, for up to RETURN_S.
 Once taken, it is reversed if callers fare worse. That happens once, or two bad destinations would take turns.
