@@ -92,10 +92,11 @@ def save(api: ApiClient, form: str, file: Path, stale: bool) -> None:
 def restore(api: ApiClient, form: str, file: Path, accept: tuple[str, ...], **consents: bool) -> None:
     """Replace the cluster's state with the snapshot in FILE.
 
-    All changes since the snapshot are undone, and a server keeps the replaced state as a file. Revoked
-    secrets stay revoked, your own token stays, and the servers refuse a snapshot that would widen access
-    or end an instance, until --accept has the id of that refusal. New servers know of no revocation or
-    denial. The servers need the operator key (--ca-key-file or WEFT_CA_KEY) of the cluster that saved it.
+    Changes since the snapshot are undone, except to servers, peerings and machines' allowlists, and a
+    server keeps the replaced state as a file. Newer tokens are deleted, except your own, and revoked
+    secrets stay revoked. The servers refuse a snapshot that would widen access or remove an instance,
+    until --accept has the id of that refusal. New servers know of no revocation or denial.
+    The servers need the operator key (--ca-key-file or WEFT_CA_KEY) of the cluster that saved it.
     """
     query = {"report": "", **{name.replace("_", "-"): "" for name, is_given in consents.items() if is_given}}
     with _open_snapshot(file) as content:
