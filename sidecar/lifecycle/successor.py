@@ -1,4 +1,7 @@
-"""Starts the process that replaces this one: the same command line, with the code now on disk."""
+"""Starts the new process in a hot restart of a sidecar, a supervisor or a shared proxy.
+
+It has the same command line, and the code now on disk.
+"""
 
 import asyncio
 import contextlib

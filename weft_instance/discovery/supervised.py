@@ -1,4 +1,7 @@
-"""The interface by which the HTTP API of `--mesh-discovery` calls the supervisor of its instance."""
+"""What the view needs of its instance's supervisor, when the application registers or looks up a service.
+
+The *view* is the copy of Consul's HTTP API that `--mesh-discovery` serves to one application.
+"""
 
 from collections.abc import Sequence
 from typing import Any, Protocol

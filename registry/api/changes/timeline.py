@@ -1,4 +1,4 @@
-"""The events on the UI's time slider: changes, steps of canaries, and experiments."""
+"""Lists changes, steps of canaries and experiments as the traffic history's `Marks`, for the UI's slider."""
 
 from collections.abc import Iterator
 

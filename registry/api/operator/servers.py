@@ -1,4 +1,4 @@
-"""`/v1/operator/*` and `/v1/agent/members`: the servers of the cluster."""
+"""`/v1/operator/raft/*` and `/v1/agent/members`: the servers of the cluster."""
 
 from dataclasses import replace
 
