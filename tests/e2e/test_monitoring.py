@@ -40,7 +40,8 @@ CERTIFICATE = (
     "-addext subjectAltName=IP:10.0.0.2 -keyout agent-key.pem -out agent.pem"
 )
 TO_ORDERS, TO_STOCK = 7001, 7002  # web's upstreams; no intention allows the second
-TRAFFIC = f"curl -s 127.0.0.1:{TO_ORDERS}/{{a,b,fail}} 127.0.0.1:{TO_STOCK} >/dev/null"
+TO_WEB = 7004  # web calls itself, over TCP
+TRAFFIC = f"curl -s 127.0.0.1:{TO_ORDERS}/{{a,b,fail}} 127.0.0.1:{{{TO_STOCK},{TO_WEB}}} >/dev/null"
 GRPC_CALL = (  # the application speaks no gRPC, so it fails
     "curl -s -m 5 --http2-prior-knowledge -H 'content-type: application/grpc' -d '' "
     f"127.0.0.1:{TO_ORDERS}/shop.Orders/Get >/dev/null"
@@ -95,10 +96,13 @@ def start_services(server, vm1, vm2):
     write_defaults(server)
     limit = {"Kind": "service-defaults", "Name": "orders", "MaxInboundRequests": 100}
     server.write("/root/limit.json", json.dumps(limit))
-    server.run(f"{ROOT} weft config write limit.json")
+    server.write("/root/tcp.json", json.dumps({"Kind": "service-defaults", "Name": "web", "Protocol": "tcp"}))
+    server.run(f"{ROOT} weft config write limit.json && weft config write tcp.json")
+    server.run(f"{ROOT} weft intention create web web")
+    upstreams = f"--upstream orders={TO_ORDERS} --upstream stock={TO_STOCK} --upstream web={TO_WEB}"
     server.run(f"{ROOT} weft intention create web orders && weft intention create orders stock")
     for vm, name, port, flags, following in (
-        (vm1, "web", 8000, f"--upstream orders={TO_ORDERS} --upstream stock={TO_STOCK}", ""),
+        (vm1, "web", 8000, upstreams, ""),
         (vm2, "orders", 8001, "--upstream stock=7003 --workers 2", 7003),
         (vm2, "stock", 8002, "", ""),
     ):

@@ -63,7 +63,7 @@ def test_standalone_build_uses_compiled_code_system_roots_and_app_environment():
         done = subprocess.run(command, cwd=tree, env=environment, input="", capture_output=True, text=True)
     assert done.stdout.endswith("200 kept /app\n"), done.stderr
     assert "untrusted" in done.stdout
-    assert re.findall(r'"hot_path": ?"(\w+)', done.stderr) == ["compiled"] * 2
+    assert re.findall(r'"hot_path": ?"(\w+)', done.stderr) == ["compiled"]  # the job logs nothing
 
 
 def test_a_binary_that_needs_a_newer_glibc_fails_the_build():

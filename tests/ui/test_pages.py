@@ -122,20 +122,22 @@ def test_table_keeps_search_sort_and_page_in_url(tab, ui):
 
 def test_polling_stops_in_hidden_tab_and_after_navigation(tab, ui):
     def fetches_in_a_minute():
-        tab.evaluate("() => (fetches = 0)")
+        tab.evaluate("() => (fetches = [])")
         tab.clock.run_for(60_000)
-        return tab.evaluate("() => fetches")
+        return {url.partition("/v1/")[2].partition("?")[0] for url in tab.evaluate("() => fetches")}
 
     tab.clock.install()
-    tab.add_init_script("window.fetches = 0; const real = fetch; fetch = (...it) => (fetches++, real(...it))")
+    tab.add_init_script(
+        "fetches = []; const real = fetch; fetch = (url, how) => (fetches.push(`${url}`), real(url, how))"
+    )
     visit(tab, ui + "services")
     tab.evaluate(SET_HIDDEN, True)
-    assert fetches_in_a_minute() == 0
+    assert not fetches_in_a_minute()
     with tab.expect_response("**/mesh/graph*"):
         tab.evaluate(SET_HIDDEN, False)
     tab.evaluate("() => import('./lib/router.js').then((it) => it.go('nowhere'))")
     expect(tab.locator("h1")).to_have_text("Not found")
-    assert fetches_in_a_minute() == 0
+    assert fetches_in_a_minute() <= {"mesh/enforcement"}, "every page shows the denies that are not confirmed"
 
 
 def test_offline_page_shows_stale_banner_and_recovers(tab, ui):

@@ -11,6 +11,7 @@ import pytest
 from ca.operator_key import generate_file
 from tests.support.forking import WEFT
 from tests.support.real_processes.dev import running_dev
+from tests.support.refusals import id_in
 from weft.api_client.client import ApiClient
 from weft_cli.program import run
 
@@ -91,7 +92,9 @@ def test_ca_moves_under_a_root_of_plain_openssl_and_back(tmp_path, monkeypatch, 
         Path("leaf.pem").write_text(leaf["CertPEM"])
         assert leaf["CertPEM"].count("BEGIN") == 2  # with the cross-signature
         openssl("verify -purpose sslclient -CAfile root.pem -untrusted ca.pem leaf.pem")
-        assert run(["snapshot", "restore", "before.snap", "--http-addr", dev.http]) == 0
+        restore = ["snapshot", "restore", "before.snap", "--http-addr", dev.http]
+        assert run(restore) == 1, "the replaced root would sign again"
+        assert run([*restore, "--accept", id_in(capsys.readouterr().err)]) == 0
         assert "warning: the snapshot has no external chain" in capsys.readouterr().err
         assert "Installed the chain." in weft("install-chain chain.p7b")
         assert "rotate --self-signed" in weft("rotate", code=1)
