@@ -330,8 +330,8 @@ def _new_losers(canary: ServiceCanary, now_s: float) -> Losers:
 
 def _key(canary: ServiceCanary) -> tuple[str, str, int]:
     """Changes with each event but a pause, which keeps the step's measurements."""
-    times = (event.at for event in reversed(canary.state.history) if event.event != PAUSE)
-    return canary.name, next(times, ""), canary.state.step
+    events = (f"{event.at} {event.event}" for event in reversed(canary.state.history) if event.event != PAUSE)
+    return canary.name, next(events, ""), canary.state.step
 
 
 def _trust_level(state: State, version: Version, *, is_up: bool) -> Trust:

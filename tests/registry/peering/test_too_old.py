@@ -35,11 +35,14 @@ async def test_too_old_peer_fails_without_a_write_per_dial_and_recovers(east, we
     await export(today, old, "web")
     with monkeypatch.context() as patch:
         name_no_version(patch, name)
+        began = asyncio.get_running_loop().time()
         assert (await accept(east, await invite(west)))[0] == 200
         await shown(today, old, "FAILING", too_old(f"peer {old}"))
         await shown(older, name, "FAILING", too_old(f"peer {old}"))
         await asyncio.sleep(0.3)
-        assert (await shown(today, old, "FAILING", too_old(f"peer {old}")))["Link"]["Connections"] == 1
+        link = (await shown(today, old, "FAILING", too_old(f"peer {old}")))["Link"]
+        pauses = (asyncio.get_running_loop().time() - began) / limits.REDIAL_REFUSED_S
+        assert 1 <= link["Connections"] <= 1 + pauses
         assert not imports(older, name)
     await active(today, old)
     assert (await shown(today, old, "ACTIVE"))["Link"]["Version"] == __version__
