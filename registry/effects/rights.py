@@ -85,16 +85,13 @@ class RightsComparison:
 
     def loses_service(self, accessor: str, service: str) -> bool:
         """Whether a token that stays may no longer register the service."""
-
-        def may_write(state: State) -> bool | None:
-            if not (token := get_token(state, accessor)):
-                return None
-            policies = map(self._parse, _texts(state, token.grants))
-            return Authorizer(policies, default_allow=self._default_allow).allows(
-                "service", service, Access.WRITE
-            )
-
-        return (may_write(self._before), may_write(self._after)) == (True, False)
+        old = get_token(self._before, accessor)
+        new = get_token(self._after, accessor)
+        if not (old and new):
+            return False
+        had = self._authorizer(self._was(old.grants)).allows("service", service, Access.WRITE)
+        has = self._authorizer(self._now(new.grants)).allows("service", service, Access.WRITE)
+        return had and not has
 
     def peers_with_wider_copies(self, narrowed: Iterable[str]) -> Iterator[str | None]:
         """Yields the peers that may go on granting what a shared role, or one of these tokens, has lost."""
@@ -241,12 +238,14 @@ class RightsComparison:
             denials.update(resource for resource, grant in rules.plain if grant is Grant.DENY)
         return denials
 
+    def _authorizer(self, texts: Texts) -> Authorizer:
+        return Authorizer(map(self._parse, texts), default_allow=self._default_allow)
+
     def _compare(self, was: Texts, now: Texts) -> bool:
         if was == now:
             return False
-        old, new = (
-            Authorizer(map(self._parse, texts), default_allow=self._default_allow) for texts in (was, now)
-        )
+        old = self._authorizer(was)
+        new = self._authorizer(now)
         for resource, label in _requests([self._parse(text) for text in was | now]):
             for access in Access:
                 if new.allows(resource, label, access) > old.allows(resource, label, access):

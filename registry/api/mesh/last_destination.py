@@ -121,8 +121,10 @@ def _harm(states: States, service: str) -> str:
 
 def _has_only_rejected(state: State, service: str) -> bool:
     canary = get_config(state, ServiceCanary.KIND, service)
-    rejected = set(canary.losers) & set(canary.state.rejected) if isinstance(canary, ServiceCanary) else set()
-    return rejected.issuperset(versions_in_mesh(state, service).values()) and bool(rejected)
+    if not isinstance(canary, ServiceCanary):
+        return False
+    rejected = set(canary.losers) & set(canary.state.rejected)
+    return bool(rejected) and rejected.issuperset(versions_in_mesh(state, service).values())
 
 
 def _reached_by(flow: Flow) -> Iterator[str]:
