@@ -65,6 +65,7 @@ class Review:
         self.has_changed = False
         self.is_accepted = False
         self.compared: tuple[States, list[AccessFinding]] | None = None
+        self.planned: tuple[States, Effect] | None = None
 
 
 def reviewed(route: Route) -> Route:
@@ -188,8 +189,12 @@ async def compare_entries(call: Call, states: States, keys: Collection[EntryKey]
 
 
 async def effect_of_entries(call: Call, states: States, keys: Collection[EntryKey]) -> Effect:
-    forward = await compare_entries(call, states, keys)
-    return await compute_in_slices(find_effect(states, defaults_of(call), forward))
+    """Returns `find_effect`, which it works out once for a request."""
+    review = review_of(call)
+    if review.planned is None or review.planned[0].after is not states.after:
+        forward = await compare_entries(call, states, keys)
+        review.planned = states, await compute_in_slices(find_effect(states, defaults_of(call), forward))
+    return review.planned[1]
 
 
 async def note_entries(call: Call, states: States, keys: Collection[EntryKey]) -> None:

@@ -12,7 +12,7 @@ from ..catalog.tables.config_entries import CONFIG_ENTRIES
 from ..catalog.tables.intentions import INTENTIONS, WILDCARD, Intention
 from ..config_entries.service_intentions import DefaultIntention
 from ..intentions.groups import expand_groups
-from ..intentions.match import check
+from ..intentions.match import decide
 
 
 class AllowedCall(NamedTuple):
@@ -35,7 +35,7 @@ def find_allowed_calls(
         yield
     calls = []
     for caller, service in sorted(pairs):
-        is_allowed, row = check(state, caller, service, default_allow=default_allow).rows
+        is_allowed, row = decide(state, caller, service, default_allow=default_allow)
         if _admits(row, ports) if row else is_allowed:
             calls.append(AllowedCall(caller, service, row))
         yield

@@ -18,9 +18,9 @@ from weft.protocol.instance_names import service_of
 from weft.protocol.peers import split_qualified
 from weft.protocol.ports import without_port
 
-from ..catalog.state import State, WatchKey
+from ..catalog.state import State
 from ..catalog.tables.config_entries import get_config, routing_entries
-from ..catalog.tables.intentions import WILDCARD
+from ..catalog.tables.intentions import WILDCARD, watch_intention_destination
 from ..catalog.tables.peerings import established_peers
 from ..catalog.tables.services import MESH_GATEWAY, SERVICES, Service
 from ..config_entries.affects import Calls, Proxies
@@ -88,10 +88,7 @@ class Scope:
         Returns the directions of calls that are affected as a whole, by differences that belong to no single
         edge. `declared` are the directions that the annotations of the changed fields give.
         """
-        names = {*old, *new}
-        differing = {
-            name for name in names if old.get(name, _ABSENT).version != new.get(name, _ABSENT).version
-        }
+        differing = _differing(old, new)
         if not differing:
             return Calls.NONE
         self.reconfigured.add(service)
@@ -121,15 +118,18 @@ class Scope:
             was = old[name].upstream
             now = new.get(name, _ABSENT).upstream
             edge = (service, service_of(name.partition("/")[2]))
-            targets = set(_targets(was, old))
             if name not in new and not (was.original_destinations or was.bind_port or was.bind_socket_path):
                 continue  # the proxy itself called it, as a backend or as an authoriser
+            if name in differing:
+                self.edges.add(edge)
+                if _listener_settings(was) != _listener_settings(now):
+                    self.relistened.add(edge)
+                continue
+            targets = set(_targets(was, old))
             leaves_cluster = any(old.get(target, _ABSENT).target.peer for target in targets)
             is_declared = Calls.TO_CLUSTER in calls or (leaves_cluster and Calls.TO_PEERS in calls)
-            if is_declared or name in differing or not differing.isdisjoint(targets):
+            if is_declared or not differing.isdisjoint(targets):
                 self.edges.add(edge)
-            if name in differing and _listener_settings(was) != _listener_settings(now):
-                self.relistened.add(edge)
         if "egress" in differing or ("egress" in old and Calls.TO_OUTSIDE in calls):
             self.edges.add((service, EGRESS))
             first, then = (resources.get("egress", _ABSENT).egress for resources in (old, new))
@@ -192,11 +192,9 @@ def compute_scope(plan: Plan, default_allow: bool) -> Steps[Scope]:
         key = row.instance_key
         role = ROLES[row.kind]
         scope.proxied.add(service)
-        if plan.edits and not plan.touched.isdisjoint(_watch_keys(old, plan.before, row)):
-            resources = old.resources(plan.before, key)
-            yield
-            own = declared[service, role] | declared[WILDCARD, role]
-            calls = scope.add(service, resources, new.resources(plan.after, key), own)
+        if plan.edits and _may_reconfigure(plan, old, row):
+            was, now = yield from _compile_differences(plan, old, new, key)
+            calls = scope.add(service, was, now, declared[service, role] | declared[WILDCARD, role])
             is_crossing |= row.kind == MESH_GATEWAY and bool(calls)
         if is_crossing:
             scope.add_crossing(service, old.resources(plan.before, key))
@@ -224,14 +222,41 @@ def _declared_calls(plan: Plan) -> Steps[defaultdict[tuple[str, Proxies], Calls]
     return calls
 
 
-def _watch_keys(compiler: ProxyCompiler, state: State, row: Service) -> frozenset[WatchKey]:
-    """Returns the watch keys that a proxy's configuration depends on, without a mesh gateway's exports.
+def _may_reconfigure(plan: Plan, compiler: ProxyCompiler, row: Service) -> bool:
+    """Whether the plan touches what a proxy's configuration depends on, apart from a mesh gateway's exports.
 
     A mesh gateway's routes are slow to compile, and `_add_exports` finds their differences.
     """
     if row.kind == MESH_GATEWAY:
-        return proxy_watch_keys(state, row.instance_key, compiler).difference(export_watch_keys())
-    return compiler.watch_keys(state, row.instance_key)
+        keys = proxy_watch_keys(plan.before, row.instance_key, compiler).difference(export_watch_keys())
+    elif watch_intention_destination(row.connects_to) in plan.touched:
+        return True
+    else:
+        keys = compiler.watch_keys(plan.before, row.instance_key)
+    return not plan.touched.isdisjoint(keys)
+
+
+def _compile_differences(
+    plan: Plan, old: ProxyCompiler, new: ProxyCompiler, key: str
+) -> Steps[tuple[Resources, Resources]]:
+    """Compiles as much of a proxy's old and new resources as `Scope.add` needs.
+
+    If the intentions and all upstreams differ, no other difference can add to the scope.
+    """
+    was = old.outline(plan.before, key)
+    yield
+    now = new.outline(plan.after, key)
+    if was and was.keys() - {"egress"} <= _differing(was, now):
+        return was, now
+    yield
+    was = old.resources(plan.before, key)
+    yield
+    return was, new.resources(plan.after, key)
+
+
+def _differing(old: Resources, new: Resources) -> set[str]:
+    names = {*old, *new}
+    return {name for name in names if old.get(name, _ABSENT).version != new.get(name, _ABSENT).version}
 
 
 def _shape(state: State, row: Service) -> object:

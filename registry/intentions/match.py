@@ -38,11 +38,18 @@ def list_all(state: State) -> Read[tuple[Intention, ...]]:
     return state.read(by_precedence(state[INTENTIONS].values()), WATCH_INTENTIONS)
 
 
-def match_destination(state: State, name: str) -> Read[tuple[Intention, ...]]:
+def intentions_to(state: State, name: str) -> tuple[Intention, ...]:
     """The intentions that can match a call to the service, highest precedence first."""
     heads = dict.fromkeys((name, WILDCARD))
-    rows = by_precedence(row for head in heads for row in state[INTENTIONS].prefix((head,)))
-    return state.read(rows, *map(watch_intention_destination, heads))
+    return by_precedence(row for head in heads for row in state[INTENTIONS].prefix((head,)))
+
+
+def match_destination(state: State, name: str) -> Read[tuple[Intention, ...]]:
+    return state.read(intentions_to(state, name), *_destination_watch_keys(name))
+
+
+def _destination_watch_keys(name: str) -> list[WatchKey]:
+    return [watch_intention_destination(head) for head in dict.fromkeys((name, WILDCARD))]
 
 
 def match_source(state: State, name: str) -> Read[tuple[Intention, ...]]:
@@ -67,6 +74,11 @@ def _matching_sources(state: State, source: str) -> list[str]:
 
 
 def check(state: State, source: str, destination: str, *, default_allow: bool) -> Read[Decision]:
+    decision = decide(state, source, destination, default_allow=default_allow)
+    return state.read(decision, WATCH_GROUPS, WATCH_DEFAULTS, *_destination_watch_keys(destination))
+
+
+def decide(state: State, source: str, destination: str, *, default_allow: bool) -> Decision:
     """Decides whether `source` may call `destination`, by the intention with the highest precedence.
 
     Without a match, `default_action` applies. A peer's service, such as `web@east`, matches only intentions
@@ -76,8 +88,7 @@ def check(state: State, source: str, destination: str, *, default_allow: bool) -
     row = find_best_match(state[INTENTIONS], groups, source, destination)
     is_local = not split_qualified(source)[1]
     allowed = row.allow if row else is_local and allows_by_default(state, destination, default_allow)
-    keys = map(watch_intention_destination, dict.fromkeys((destination, WILDCARD)))
-    return state.read(Decision(allowed, row), WATCH_GROUPS, WATCH_DEFAULTS, *keys)
+    return Decision(allowed, row)
 
 
 def find_best_match(
@@ -121,7 +132,7 @@ def action_for(
     state: State, source: str, destination: str, default_allow: bool
 ) -> tuple[str, Intention | None]:
     """Returns "allow", "deny" or "permissions", and the intention that decides."""
-    allowed, row = check(state, source, destination, default_allow=default_allow).rows
+    allowed, row = decide(state, source, destination, default_allow=default_allow)
     if row and row.permissions_json:
         return "permissions", row
     return "allow" if allowed else "deny", row

@@ -15,7 +15,7 @@ from ..catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, WILDCARD
 from ..config_entries.service_intentions import Permission, encode_permissions
 from ..errors import Conflict
 from .groups import expand_groups, groups_with_peer
-from .match import check, find_best_match, match_destination
+from .match import decide, find_best_match, intentions_to
 
 _ALLOW_ALL = (Permission(action="allow", port=ANY_PORT),)
 _DENY_ALL = (Permission(action="deny", port=ANY_PORT),)
@@ -43,7 +43,7 @@ def deny_ports(state: State, row: Intention, ports: Sequence[str], default_allow
 
 def _decided_callers(state: State, row: Intention) -> Iterator[str]:
     """Yields the callers that `row` would decide about. `*` stands for those that no intention names."""
-    rows = (row, *match_destination(state, row.destination).rows)
+    rows = (row, *intentions_to(state, row.destination))
     with_row = state[INTENTIONS].put((row.destination, row.source), row)
     for peer in (split_qualified(source)[1] for source, _ in expand_groups(state, [row])):
         groups = groups_with_peer(state, peer)
@@ -56,7 +56,7 @@ def _present_permissions(
     state: State, caller: str, destination: str, default_allow: bool
 ) -> tuple[Permission, ...]:
     """Returns permissions that decide the caller's calls as `state` does. Raises Conflict."""
-    allowed, deciding = check(state, caller, destination, default_allow=default_allow).rows
+    allowed, deciding = decide(state, caller, destination, default_allow=default_allow)
     permissions = deciding.permissions if deciding else ()
     if allowed and deciding and deciding.destination == WILDCARD and _has_two_jwts(state, destination):
         raise Conflict(

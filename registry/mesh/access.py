@@ -21,7 +21,7 @@ from ..catalog.tables.services import Proxy
 from ..config_entries.service_defaults import ServiceDefaults
 from ..discovery_chain.compile import compile_chain
 from ..discovery_chain.validate import ROUTING
-from ..intentions.match import check
+from ..intentions.match import decide
 from .exports import consumers, export_watch_keys, sameness_groups
 from .gateways.ingress import ingress_plan
 from .guards import defaults_of
@@ -43,7 +43,7 @@ def guards_between(state: State, caller: str, service: str, port: str, default_a
     there. `*` stands for a service that no config entry names, and the port "" for a port that no entry
     names.
     """
-    allowed, row = check(state, caller, service, default_allow=default_allow).rows
+    allowed, row = decide(state, caller, service, default_allow=default_allow)
     own: Guards = () if allowed else (DEFAULT_DENY,)
     if row:
         own = intention_guards(compile_rule(state, row, port), f"{row.source} => {row.destination}")

@@ -28,7 +28,7 @@ from ..catalog.tables.spare_certificates import gateway_entries
 from ..discovery_chain.chain import TargetRef
 from ..discovery_chain.compile import compile_chain
 from ..errors import ImpossibleChain
-from ..intentions.match import check
+from ..intentions.match import decide
 from .absence import has_failed
 from .endpoints import application_of
 from .exports import sameness_groups
@@ -144,7 +144,7 @@ def claims_of_node(state: State, name: str) -> Iterator[Claim]:
 
 def may_call(state: State, source: str, service: str, port: str, *, default_allow: bool) -> bool:
     """Whether intentions let at least some calls of `source` reach the port with this name."""
-    is_allowed, intention = check(state, source, service, default_allow=default_allow).rows
+    is_allowed, intention = decide(state, source, service, default_allow=default_allow)
     if intention is None or not intention.permissions_json:
         return is_allowed
     for permission in intention.permissions:

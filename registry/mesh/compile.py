@@ -62,7 +62,7 @@ from .memo import Memo, versioned_resource
 from .outbound import Caller, Outbound, OutboundCompiler
 from .peer_trust import REVOCATIONS_MAX, Peers, peer_bundle, peer_revocations, trusted_peers
 from .permissive import NO_ADDRESS, apply_plaintext_address, is_permissive
-from .ports import Ports, default_port_of, parse_upstream_name
+from .ports import NO_PORTS, Ports, default_port_of, parse_upstream_name
 from .transparent import UpstreamInference, inference_watch_keys, to_direct_mode
 from .unread_ports import tcp_ports, without_http_rules
 
@@ -142,16 +142,33 @@ class ProxyCompiler:
             resources[0] = _with_omissions(resources[0].proxy, left_out)
         return outbound.resources | {resource.name: resource for resource in resources}, outbound
 
+    def outline(self, state: State, instance_key: str) -> dict[str, pb.Resource]:
+        """Returns only the intentions, the upstreams and the forward proxy among a sidecar's `resources`.
+
+        It is empty for a gateway, and for a proxy without an application.
+        """
+        row = self.proxy_row(state, instance_key)
+        cluster = state.cluster
+        application = application_of(state, row) if row and not row.is_gateway else None
+        if not row or not row.proxy or not cluster or not application:
+            return {}
+        proxy = self.effective_proxy(state, instance_key, row.proxy)
+        peers = self.peers(state)
+        ports = _compile_with_ports(state, proxy, application).ports if application.ports else NO_PORTS
+        resources = (
+            self._intentions_resource(state, cluster, proxy.destination_service, ports, peers),
+            *self.outbound.upstreams(Caller(state, cluster, instance_key, proxy, peers, SIDECAR_FEATURES)),
+            *self._egress_resources(state, instance_key, proxy),
+        )
+        return {resource.name: resource for resource in resources}
+
     def unread_ports(self, state: State, instance_key: str) -> list[str]:
         """Returns the ports to which a sidecar passes TCP streams uninspected, without a whole compile."""
         row = self.proxy_row(state, instance_key)
         cluster = state.cluster
         if not row or not row.proxy or row.is_gateway or not cluster:
             return []
-        application = application_of(state, row)
-        own = _compile_application(state, row.proxy, application)
-        if application:
-            apply_ports(own, state, application)
+        own = _compile_with_ports(state, row.proxy, application_of(state, row))
         if not (ports := tcp_ports(own)):
             return []
         rules = self._intentions_resource(state, cluster, own.service, own.ports, self.peers(state))
@@ -357,6 +374,13 @@ def _compile_application(state: State, proxy: Proxy, application: Service | None
         protocol=protocol if protocol in _SERVED else DEFAULT_PROTOCOL,
         app_protocol=PROTOCOLS[protocol],
     )
+
+
+def _compile_with_ports(state: State, proxy: Proxy, application: Service | None) -> pb.Proxy:
+    own = _compile_application(state, proxy, application)
+    if application:
+        apply_ports(own, state, application)
+    return own
 
 
 def _with_omissions(proxy: pb.Proxy, left_out: list[str]) -> pb.Resource:

@@ -23,7 +23,7 @@ from ..discovery_chain.chain import Chain, RouterNode, SplitterNode, Target
 from ..discovery_chain.compile import compile_chain, peer_chain
 from ..errors import ImpossibleChain
 from ..intentions.groups import expand_groups
-from ..intentions.match import check, match_destination
+from ..intentions.match import decide, intentions_to
 from .endpoints import OneInstance, endpoints, has_instance, port_names, subset_of
 from .gateways.egress_links import external_endpoints, find_egress_link
 from .gateways.ingress_bindings import exposed_services
@@ -174,7 +174,7 @@ class RouteCheck:
         return has_instance(state, leg.service, subset_of(target))
 
     def _check_intention(self, source: str, destination: str) -> tuple[bool, Intention | None]:
-        allowed, row = check(self._state, source, destination, default_allow=self._default_allow).rows
+        allowed, row = decide(self._state, source, destination, default_allow=self._default_allow)
         return _allows_any_request(row) if row else allowed, row
 
     def _lacks_intention(self, source: str, destination: str) -> bool:
@@ -183,7 +183,7 @@ class RouteCheck:
         return not is_admitted and (row is None or not row.is_exact_match(source, destination))
 
     def _allows_any_caller(self, service: str) -> bool:
-        rows = expand_groups(self._state, match_destination(self._state, service).rows)
+        rows = expand_groups(self._state, intentions_to(self._state, service))
         return any(
             self._check_intention(caller, service)[0] for caller in ("*", *(source for source, _ in rows))
         )

@@ -13,7 +13,7 @@ from ..catalog.state import State
 from ..config_entries.ext_authz import ExtAuthz
 from ..config_entries.service_defaults import PortDefaults, ServiceDefaults
 from ..config_entries.service_intentions import Permission
-from ..intentions.match import match_destination
+from ..intentions.match import intentions_to
 from .guards import defaults_of, port_authorizer
 
 
@@ -55,7 +55,7 @@ def describe_doubts(state: State, service: str, names: Sequence[str]) -> list[st
 
 def _lacking_names(state: State, service: str, names: Sequence[str]) -> Iterator[str]:
     entry = defaults_of(state, service)
-    rows = [row for row in match_destination(state, service).rows if row.permissions_json]
+    rows = [row for row in intentions_to(state, service) if row.permissions_json]
     for port in names or ("",):
         yield from (other.name for other in _lacking_authorizers(entry, port, names))
         for row in rows:

@@ -12,7 +12,7 @@ from ..config_entries.ext_authz import GRPC, ExtAuthz, effective_authorizer
 from ..config_entries.ingress_gateways import ApiGateway
 from ..config_entries.ingress_routes import HttpRoute
 from ..config_entries.service_defaults import PROXY_PROTOCOLS, PortDefaults, ServiceDefaults
-from ..intentions.match import match_destination
+from ..intentions.match import intentions_to
 
 TIMEOUT_MS = 2000  # leaves time for the first handshake, and for an authoriser that refreshes a session
 STATUS_ON_ERROR = 503  # not Envoy's 403, so that alerts and watched changes see an outage
@@ -50,9 +50,7 @@ def has_port_guards(state: State, service: str) -> bool:
 
     A proxy must then know which port it serves.
     """
-    permissions = (
-        permission for row in match_destination(state, service).rows for permission in row.permissions
-    )
+    permissions = (permission for row in intentions_to(state, service) for permission in row.permissions)
     has_own = any(port.ext_authz or port.proxy_protocol for port in defaults_of(state, service).ports)
     return has_own or any(permission.port for permission in permissions)
 

@@ -26,7 +26,7 @@ from ..config_entries.mesh_wide import Egress, JwtProvider, Mesh, decode_jwks
 from ..config_entries.service_defaults import PortDefaults, ProxyDefaults, RateLimits, ServiceDefaults
 from ..config_entries.service_intentions import Permission, jwt_provider_names
 from ..intentions.groups import display_name, expand_groups
-from ..intentions.match import allows_by_default, match_destination
+from ..intentions.match import allows_by_default, intentions_to
 from ..intentions.precedence import precedence
 from .doubtful_ports import authorizers_at, permissions_at
 from .exports import is_exported
@@ -258,7 +258,7 @@ def compile_intentions(
     domains = {"": cluster.trust_domain, **consumers}
     is_grpc = protocol_of(state, service, port, ports) == "grpc"
     rules = []
-    for source, row in expand_groups(state, match_destination(state, service).rows):
+    for source, row in expand_groups(state, intentions_to(state, service)):
         if (peer := split_qualified(source)[1]) not in domains:
             continue
         rule = rule_at_port(state, row, port, names, is_grpc=is_grpc)
@@ -346,7 +346,7 @@ def required_jwt_providers(state: State, service: str) -> list[str]:
     if not state[CONFIG_ENTRIES].has_prefix((JwtProvider.KIND,)):
         return []  # a shortcut: no provider exists, so no intention can name one
     names: set[str] = set()
-    for row in match_destination(state, service).rows:
+    for row in intentions_to(state, service):
         defaults = state[INTENTION_DEFAULTS].get((row.destination,))
         names |= jwt_provider_names(row.permissions, defaults.jwt if defaults else None)
     names |= jwt_provider_names((), _service_jwt(state, service))

@@ -16,7 +16,7 @@ from ..config_entries.sameness import SamenessGroup
 from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults
 from ..discovery_chain.chain import Chain, ResolverNode, RouterNode, SplitterNode, Target
 from ..intentions.groups import display_name, expand_groups
-from ..intentions.match import match_destination
+from ..intentions.match import intentions_to
 from ..intentions.precedence import precedence
 from .inbound import PEER_DEFAULT, UNEXPORTED
 from .linking import LinkedChain
@@ -139,7 +139,7 @@ def inbound_origins(state: State, service: str) -> Origins:
     """Returns where each of a service's intentions, rate limits and faults is defined.
     The keys are `intention/<name>`, `limit/<name>` and `fault/<name>`. So is `intention/<id>`."""
     origins: Origins = {}
-    rows = match_destination(state, service).rows
+    rows = intentions_to(state, service)
     stored = {row.id for row in rows}
     for _, row in expand_groups(state, rows):
         origin = f"intention {row.source} => {row.destination}, precedence {precedence(row)}"

@@ -133,13 +133,25 @@ class OutboundCompiler:
 
         def make() -> Outbound:
             settings = UpstreamSettings(caller.state, caller.proxy)
-            fitted = self.fit_to_budget(caller, settings)
+            fitted = self._fitted(caller)
             result = Outbound({}, [*fitted.left_out, *_lost_ways(fitted)], fitted.spare_bytes, {})
             resources = self._iter_resources(caller, settings, fitted, result)
             result.resources.update((resource.name, resource) for resource in resources)
             return result
 
-        key = (*_cache_key(caller.proxy), caller.features & _OUTBOUND_FEATURES)
+        return self._cache_per_caller("resources", caller, make)
+
+    def upstreams(self, caller: Caller) -> list[pb.Resource]:
+        """Compiles only the upstream resources, without their targets and endpoints."""
+        return [self._upstream(caller, *fitting) for fitting in self._fitted(caller).upstreams]
+
+    def _fitted(self, caller: Caller) -> Fitted:
+        return self._cache_per_caller(
+            "fitted", caller, lambda: self.fit_to_budget(caller, UpstreamSettings(caller.state, caller.proxy))
+        )
+
+    def _cache_per_caller[T](self, name: str, caller: Caller, make: Callable[[], T]) -> T:
+        key = (name, *_cache_key(caller.proxy), caller.features & _OUTBOUND_FEATURES)
         return self._cache_per_state(caller.state, key, make)
 
     def _cache_per_state[T](self, state: State, key: Hashable, make: Callable[[], T]) -> T:
@@ -185,13 +197,7 @@ class OutboundCompiler:
         users: dict[tuple[str, str], list[str]] = {}
         for upstream, linked in fitted.upstreams:
             name = upstream.host
-            proxy = caller.proxy
-            address = caller.state[ADDRESSES].get((name,)) if proxy.mode else None
-            inputs = (caller.cluster, address, caller.state[CONFIG_ENTRIES], linked)
-            protocol = self._listener_protocol(caller.state, upstream, linked)
-            of = (upstream, protocol, proxy.mode, proxy.rest_json, _restricted_caller(caller, linked))
-            make = partial(_compile_upstream, caller, upstream, linked, protocol)
-            yield self._memo.resource(f"upstream/{upstream.name}", of, inputs, make)
+            yield self._upstream(caller, upstream, linked)
             for (key, target), port in product(linked.chain.targets.items(), linked.leads_to):
                 users.setdefault((key, port), []).append(upstream.name)
                 previous = here.get((key, port))
@@ -230,6 +236,15 @@ class OutboundCompiler:
             imported = self._peer_endpoints(caller.state, remote, gateway_mode(settings))
             imported = self._filter_by_port(imported, port)
             yield self._with_imported_rows(caller, remote, imported) if ROWS in caller.features else imported
+
+    def _upstream(self, caller: Caller, upstream: Upstream, linked: LinkedChain) -> pb.Resource:
+        proxy = caller.proxy
+        address = caller.state[ADDRESSES].get((upstream.host,)) if proxy.mode else None
+        inputs = (caller.cluster, address, caller.state[CONFIG_ENTRIES], linked)
+        protocol = self._listener_protocol(caller.state, upstream, linked)
+        of = (upstream, protocol, proxy.mode, proxy.rest_json, _restricted_caller(caller, linked))
+        make = partial(_compile_upstream, caller, upstream, linked, protocol)
+        return self._memo.resource(f"upstream/{upstream.name}", of, inputs, make)
 
     def _with_imported_rows(self, caller: Caller, remote: PeerTarget, imported: pb.Resource) -> pb.Resource:
         leg = remote.target.leg

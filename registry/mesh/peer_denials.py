@@ -16,7 +16,7 @@ from ..catalog.state import State
 from ..catalog.tables.config_entries import get_config
 from ..catalog.tables.intentions import Intention
 from ..discovery_chain.chain import Chain
-from ..intentions.match import check
+from ..intentions.match import decide
 from .inbound import normalization_of, rule_at_port
 from .peer_ways import MIRROR, Way, ways_to_peers
 from .ports import default_port_of, ports_of, protocol_of
@@ -70,7 +70,7 @@ def _rules_on(
     state: State, caller: str, way: Way, port: str, default_allow: bool
 ) -> Iterator[tuple[str, pb.Intentions.Rule]]:
     for name in sorted(way.names):
-        allowed, row = check(state, caller, name, default_allow=default_allow).rows
+        allowed, row = decide(state, caller, name, default_allow=default_allow)
         if row:
             yield name, _rule_of(state, row, name, port)
         elif name == way.owner:

@@ -6,7 +6,7 @@ from weft.proxy_rules.filters import has_l7_rules
 
 from ..catalog.state import State
 from ..discovery_chain.compile import TCP
-from ..intentions.match import match_destination
+from ..intentions.match import intentions_to
 from .inbound import compile_rule, port_rules
 from .ports import default_port_of, ports_of, protocol_of
 
@@ -30,6 +30,6 @@ def streams_at(state: State, service: str, port: str) -> Streams:
 
 def has_http_rules(state: State, service: str, port: str) -> bool:
     """Whether an authoriser, a JWT requirement or a permission reads the requests to the port."""
-    rows = (row for row in match_destination(state, service).rows if row.permissions_json)
+    rows = (row for row in intentions_to(state, service) if row.permissions_json)
     has_permissions = any(compile_rule(state, row, port).permissions for row in rows)
     return has_permissions or has_l7_rules(port_rules(state, service, port))

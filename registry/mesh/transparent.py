@@ -18,7 +18,7 @@ from ..catalog.tables.transparent_proxies import WATCH_ADDRESSES
 from ..catalog.tables.virtual_addresses import ADDRESSES, ROUTED, virtual_address
 from ..config_entries.service_defaults import ServiceDefaults
 from ..discovery_chain.compile import compile_chain
-from ..intentions.match import check, source_watch_keys
+from ..intentions.match import decide, source_watch_keys
 from .memo import Memo
 from .ports import Ports, default_port_of, parse_upstream_name
 
@@ -57,11 +57,11 @@ class UpstreamInference:
         return [name for name in allowed if (room := room - max(1, len(destinations[name]))) >= 0]
 
     def _may_call(self, state: State, source: str, service: str) -> bool:
-        allowed, intention = check(state, source, service, default_allow=self._default_allow).rows
+        allowed, intention = decide(state, source, service, default_allow=self._default_allow)
         return allowed or bool(intention and intention.permissions_json)
 
     def _has_exact_intention(self, state: State, source: str, service: str) -> bool:
-        row = check(state, source, service, default_allow=self._default_allow).rows.intention
+        row = decide(state, source, service, default_allow=self._default_allow).intention
         return row is not None and row.is_exact_match(source, service)
 
 

@@ -23,7 +23,7 @@ from ...catalog.tables.services import (
 )
 from ...discovery_chain.compile import declared_protocol
 from ...intentions.groups import WATCH_GROUPS
-from ...intentions.match import WATCH_DEFAULTS, allows_by_default, check
+from ...intentions.match import WATCH_DEFAULTS, allows_by_default, decide
 from ..catalog.common_parameters import (
     SEES_INSTANCES,
     SERVICE,
@@ -119,7 +119,7 @@ def _has_proxy(state: State, entries: list[ServiceEntry]) -> bool:
 
 def _render_decision(reading: ReadRequest, source: str, destination: str) -> Decision:
     default = reading.parts.default_allow
-    decision = check(reading.state, source, destination, default_allow=default).rows
+    decision = decide(reading.state, source, destination, default_allow=default)
     row = decision.intention
     return {
         "DefaultAllow": allows_by_default(reading.state, destination, default),

@@ -1,7 +1,8 @@
 """Finds how a config change alters the access controls at sidecars. Yielding None lets other work run."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import cache, partial
 from itertools import chain
 
 from weft.guards.kinds import Denial, has_denial, missing_guards, port_guards
@@ -14,7 +15,7 @@ from ...config_entries.affects import Guards
 from ...config_entries.service_intentions import DefaultIntention, ServiceIntentions
 from ...discovery_chain.validate import ROUTING, affected_services
 from ...intentions.groups import expand_groups
-from ...intentions.match import check
+from ...intentions.match import decide
 from ...mesh.access import NOT_EXPORTED, guarded_ports, guards_between, redirect_targets
 from ...mesh.exports import consumers, sameness_groups
 from ...mesh.inbound import port_rules
@@ -33,7 +34,7 @@ def diff_services(states: States, guarding: Guarding, default_allow: bool) -> It
     if guarding[Guards.EXPORT]:
         yield from _new_exports(states)
     for service, sources in _affected_callers(states, guarding).items():
-        peers = redirect_targets(states.after, service)
+        peers = cache(partial(redirect_targets, states.after, service))
         callers = sources if sources is not None else _callers(states, service)
         for caller in sorted(callers):
             yield from _diff_caller(states, caller, service, peers, default_allow)
@@ -118,9 +119,9 @@ def _diff_ports(states: States, service: str) -> Iterator[AccessFinding]:
 
 
 def _diff_caller(
-    states: States, caller: str, service: str, peers: list[str], default_allow: bool
+    states: States, caller: str, service: str, peers: Callable[[], list[str]], default_allow: bool
 ) -> Iterator[AccessFinding]:
-    was, now = (check(state, caller, service, default_allow=default_allow).rows.intention for state in states)
+    was, now = (decide(state, caller, service, default_allow=default_allow).intention for state in states)
     allows = AccessFinding(
         Level.OPENED, "this allows", f"{caller} → {service}", service, opposite="this denies"
     )
@@ -130,11 +131,10 @@ def _diff_caller(
         guarded_ports(states.before, service, was) | guarded_ports(states.after, service, now)
     ):
         old, new = (guards_between(state, caller, service, port, default_allow) for state in states)
-        of_all_callers = port_guards(port_rules(states.before, service, port))  # `_diff_ports` reports those
         found[port] = []
         for guard in missing_guards(old, new):
-            if guard in of_all_callers:
-                continue
+            if guard in port_guards(port_rules(states.before, service, port)):
+                continue  # it guards all callers, so `_diff_ports` reports it
             is_plain_allow = isinstance(guard, Denial) and _overrides_default_deny(states.before, was, now)
             if is_plain_allow or guard == NOT_EXPORTED:
                 found[port].append(allows)
@@ -151,7 +151,7 @@ def _diff_caller(
         is_local = "@" not in caller
         is_newly_by_default = has_denial(new) and not now and (was or not has_denial(old))
         if is_local and is_newly_by_default:  # a written deny holds there too
-            for peer in peers:
+            for peer in peers():
                 text = f"a redirect leads to {peer}, where the default does not deny"
                 found[port].append(allows._replace(level=Level.WARNING, text=text, opposite=""))
     return _findings_by_port(found)

@@ -8,7 +8,7 @@ from registry.changes.plan import build_plan, read_entries
 from registry.changes.scope import compute_scope
 from registry.mesh import outbound
 from registry.mesh.compile import ProxyCompiler
-from tests.support.control_plane.changes import entry
+from tests.support.control_plane.changes import entry, intentions
 from tests.support.control_plane.registry import service
 from weft.kernel.steps import run_steps
 
@@ -31,6 +31,7 @@ async def test_plan_that_changes_only_owners_compiles_no_proxy(shop, monkeypatch
     plan = run_steps(build_plan(shop.state, writes))
     assert plan.revisions
     monkeypatch.delattr(ProxyCompiler, "resources")
+    monkeypatch.delattr(ProxyCompiler, "outline")
     scope = run_steps(compute_scope(plan, True))
     assert "stock" in scope.proxied
     assert not scope.reconfigured
@@ -54,3 +55,13 @@ async def test_plan_builds_endpoints_once_unless_their_subset_changes(shop, monk
     monkeypatch.setattr(outbound, "endpoints", built := Mock(wraps=outbound.endpoints))
     assert stock_filters(entry("defaults", "stock", Protocol="http2")) == ["v1"]
     assert stock_filters(resolver("v2")) == ["v1", "v2"]
+
+
+async def test_plan_that_changes_intentions_and_upstreams_compiles_no_whole_proxy(shop, monkeypatch):
+    ruled = [intentions(name, audit="deny") for name in ("web", "jobs", "orders")]
+    monkeypatch.delattr(ProxyCompiler, "resources")
+    bodies = map(orjson.dumps, [*ruled, entry("defaults", "orders", Protocol="grpc")])
+    writes, _ = run_steps(read_entries(shop.state, bodies))
+    scope = run_steps(compute_scope(run_steps(build_plan(shop.state, writes)), True))
+    assert scope.called == {"web", "jobs", "orders"}
+    assert scope.relistened == {("web", "orders"), ("jobs", "orders")}

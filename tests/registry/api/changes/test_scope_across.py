@@ -1,5 +1,6 @@
 """Which calls a plan touches between clusters, at gateways, and where no field explains a difference."""
 
+import random
 from dataclasses import replace
 from itertools import islice
 from types import SimpleNamespace
@@ -8,6 +9,8 @@ import orjson
 import pytest
 
 from registry.catalog.cross_table.entry_sets import Write
+from registry.catalog.named_ports import NamedPort
+from registry.catalog.tables.services import Upstream
 from registry.changes.impact import assess_impact
 from registry.changes.plan import build_plan, read_entries
 from registry.changes.scope import Scope, compute_scope
@@ -20,6 +23,7 @@ from registry.measurements.preview import Effect
 from registry.mesh.compile import ProxyCompiler, Settings
 from sidecar.policy.compile import compile_snapshot
 from tests.guards.samples import leaves, pairs
+from tests.registry.api.changes.random_changes import random_entries
 from tests.registry.mesh.cluster_catalogs import joined
 from tests.support.control_plane.catalog import proxy, service
 from tests.support.control_plane.changes import entry
@@ -161,3 +165,28 @@ def test_calls_of_a_peer_count_as_denied_when_their_export_ends(east):
         assess_impact(plan_of(east, exports("audit")), SimpleNamespace(flows=[flow]), {}, True)
     )
     assert impact.effects == [Effect(*FROM_PEER, 7, "deny", 0)]
+
+
+@pytest.mark.parametrize("seeds", [12, pytest.param(400, marks=pytest.mark.long)])
+def test_outlines_give_the_scope_of_whole_compiles(east, monkeypatch, seeds):
+    ports = NamedPort("main", 8080), NamedPort("admin", 8081)
+    upstreams = Upstream("orders", 9191), Upstream("audit", 9192)
+    east.world.register(service("jobs-1", "jobs", ports=ports), proxy("jobs-1", "jobs", upstreams=upstreams))
+    east.world.register(service("jobs-2", "jobs"), proxy("jobs-2", "jobs", mode="transparent"))
+    east.world.register(proxy("gone", "audit", upstreams=(Upstream("jobs", 9191),)))
+    state = east.world.state
+    compared = 0
+    for seed in range(seeds):
+        bodies = map(orjson.dumps, random_entries(random.Random(seed)))
+        writes, problems = run_steps(read_entries(state, bodies))
+        assert not problems
+        plan = run_steps(build_plan(state, writes))
+        if plan.refusals:
+            continue
+        scope = run_steps(compute_scope(plan, True))
+        with monkeypatch.context() as patch:
+            patch.setattr(ProxyCompiler, "outline", lambda *_: {})
+            assert scope == run_steps(compute_scope(plan, True)), seed
+        state = plan.after
+        compared += 1
+    assert compared >= seeds // 4
