@@ -29,6 +29,7 @@ from ..cluster.servers import find_server
 from ..errors import RetryLater
 from ..replica.limits import SNAPSHOT_SLICE_S
 from ..replica.port import Log
+from ..replica.slicing import free_in_slices
 from ..replica.writer import Writer
 from .archive import Meta, StateWriter, read_archive
 
@@ -69,7 +70,9 @@ async def create_archive(replica: Log, now_ms: int) -> tuple[Meta, io.BytesIO]:
             size=writer.size,
             level=COMMAND_VERSION,
         )
-        return meta, await asyncio.to_thread(writer.pack, meta)
+        archive = await asyncio.to_thread(writer.pack, meta)
+    free_in_slices(state)
+    return meta, archive
 
 
 async def record_backup_time(replica: Log, writer: Writer, index: int, *, scheduled: bool) -> None:

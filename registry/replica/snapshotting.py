@@ -19,6 +19,7 @@ from ..catalog.state import State
 from ..raft.messages import SnapshotMeta
 from . import limits
 from .disk_thread import Runner
+from .slicing import free_in_slices
 from .snapshots import SnapshotWriter, write_meta
 from .wal import Wal
 
@@ -105,6 +106,7 @@ class Snapshotter:
             in_use = self._done(meta)
             await self._run_exclusive(lambda: self._wal.drop_before(meta.index, in_use))
             log.info("snapshot written", index=meta.index)
+            free_in_slices(state)
         except OSError as error:  # the log is still complete, so retry later
             log.error("snapshot failed; the log keeps growing", error=str(error))
         except Exception as error:

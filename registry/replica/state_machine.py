@@ -20,6 +20,7 @@ from ..raft.messages import Entry, EntryKind
 from . import limits
 from .log_hashes import LogHashes
 from .proposals import Proposals
+from .slicing import free_in_slices
 from .watchers import Watchers
 
 
@@ -100,16 +101,10 @@ class StateMachine:
         self.hashes.add(self._queue.popleft())
         self._in_progress = None
         if WATCH_EVERYTHING in applied.touched:
-            self._loop.call_later(limits.FREED_AFTER_S, self._free_old_state, self.state.tree_leaves())
+            free_in_slices(self.state)
         self._publish(applied.state, entry.term)
         self.watchers.notify(applied.touched)
         self._proposals.resolve(entry, applied.answer)
-
-    def _free_old_state(self, leaves: list[object]) -> None:
-        """Frees a replaced state in slices. Freeing 100,000 rows at once takes 0.1 s."""
-        del leaves[-limits.FREED_LEAVES :]
-        if leaves:
-            self._loop.call_soon(self._free_old_state, leaves)
 
     def _publish(self, state: State, term: int) -> None:
         self.state = state
@@ -127,7 +122,7 @@ class StateMachine:
         while self._queue and self._queue[0].index <= state.index:
             self._queue.popleft()
         self._queued_index = max(self._queued_index, state.index)
-        self._loop.call_later(limits.FREED_AFTER_S, self._free_old_state, self.state.tree_leaves())
+        free_in_slices(self.state)
         self._publish(state, term)
         self.watchers.notify_all()
 

@@ -20,7 +20,7 @@ from ...catalog.snapshot import batch_by_time, decode_steps, encode
 from ...catalog.state import State
 from ...errors import LogCorrupt, NotReady
 from .. import limits as replica_limits
-from ..slicing import run_in_slices
+from ..slicing import free_in_slices, run_in_slices
 from . import limits
 from .client import Etcd, delete, put
 from .errors import EtcdDenied, RequestTooLarge
@@ -104,6 +104,7 @@ class Snapshots:
         await self._trim_log(meta.log_from, epoch)
         # The next snapshot compacts up to this key's revision, which frees all that was deleted before.
         await self._fenced_txn(epoch, publish)
+        free_in_slices(state)
 
     async def _write_chunks_that_fit(self, state: State, old_index: int, epoch: int) -> Snapshot:
         while True:

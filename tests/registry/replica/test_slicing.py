@@ -19,6 +19,7 @@ from registry.replica.errors import PeerRefused
 from registry.replica.receiver import decode_state
 from registry.replica.replica import Replica
 from registry.replica.slicing import run_in_slices
+from registry.replica.snapshotting import Snapshotter
 from tests.support.control_plane.catalog import MemoryCatalog, node, server, service, stamp
 
 META = SnapshotMeta(1, 1, EMPTY_CONFIG)
@@ -118,12 +119,22 @@ async def test_slices_are_bounded_by_elapsed_time() -> None:
 
 @pytest.mark.invariant("event-loop")
 @pytest.mark.system
+@pytest.mark.parametrize("is_in_snapshot", [False, True])
 async def test_replaced_state_is_freed_incrementally(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, is_in_snapshot: bool
 ) -> None:
     """And is freed: a version of the catalog is many megabytes."""
     monkeypatch.setattr(limits, "FREED_AFTER_S", 0.0)
     monkeypatch.setattr(limits, "FREED_LEAVES", 1)
+    writing, may_end = asyncio.Event(), asyncio.Event()
+    write = Snapshotter._write
+
+    async def write_slowly(*arguments) -> None:
+        await write(*arguments)
+        writing.set()
+        await may_end.wait()
+
+    monkeypatch.setattr(Snapshotter, "_write", write_slowly)
     log = await Replica.in_memory()
     try:
         records = _saved(await known(log))
@@ -136,7 +147,13 @@ async def test_replaced_state_is_freed_incrementally(
 
         gc.unfreeze()  # what is frozen is not listed
         assert left() == 801
+        if is_in_snapshot:
+            log.on_log_written(limits.SNAPSHOT_AFTER_BYTES, 1)
+            await writing.wait()
         await log.propose(restore_part(stamp(), b"b" * 16, 0, records, digest_of(records)))
+        if is_in_snapshot:
+            await asyncio.sleep(0.5)  # only the snapshot still has the rows
+            may_end.set()
         gc.unfreeze()
         seen = [left()]  # each look goes through the whole heap: only as many as are needed
         async with asyncio.timeout(60):
