@@ -1,7 +1,7 @@
 """What is timed, in the order of a run. A later command may need an earlier one.
 
 A word in braces stands for one of `catalog.Names`. The commands run in a folder with the config entries in
-`mesh`.
+`mesh`. A case needs a spelling of its own, so the repeat of a write names its file in another way.
 """
 
 _ENTRIES = """
@@ -10,6 +10,7 @@ _ENTRIES = """
     apply mesh
     plan mesh --prune --owner bench
     config write one.json
+    config write ./one.json
     config list
     config read service-defaults {callee}
     config history
@@ -40,6 +41,9 @@ _TRAFFIC = """
     graph --format svg
     proxies
     debug --service {callee} --for 1s --out debug.tar.gz
+    canary start {caller} --version v1
+    canary status {caller}
+    canary rollback {caller}
     canary start {callee} --from v0 --to v1
     canary list
     canary status {callee}
@@ -145,6 +149,10 @@ ROUTES = _lines("""
     internal/ui/node/node-1
     internal/ui/config-names
     internal/ui/deletion?kind=service-defaults&name={callee}
+    internal/ui/deletion?kind=service-intentions&name={callee}
+    internal/ui/deletion?kind=token&name={accessor}
+    internal/ui/deletion?kind=keys&name=config/
+    impact/instances?id={callee}
     operator/machines
     mesh/unrouted/{callee}
     internal/ui/config-text/service-defaults/{callee}
