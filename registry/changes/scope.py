@@ -20,7 +20,7 @@ from weft.protocol.ports import without_port
 
 from ..catalog.state import State
 from ..catalog.tables.config_entries import get_config, routing_entries
-from ..catalog.tables.intentions import WILDCARD, watch_intention_destination
+from ..catalog.tables.intentions import WILDCARD
 from ..catalog.tables.peerings import established_peers
 from ..catalog.tables.services import MESH_GATEWAY, SERVICES, Service
 from ..config_entries.affects import Calls, Proxies
@@ -31,7 +31,7 @@ from ..discovery_chain.compile import compile_chain, peer_chain
 from ..discovery_chain.validate import affected_services, services_routing_to
 from ..measurements.flows import Pair
 from ..measurements.reporter import EGRESS
-from ..mesh.compile import ProxyCompiler, Settings, proxy_watch_keys
+from ..mesh.compile import ProxyCompiler, Settings, intention_watch_keys, proxy_watch_keys
 from ..mesh.endpoints import application_of
 from ..mesh.exports import export_watch_keys, exported_names, exported_targets, is_exported
 from ..mesh.memo import Memo
@@ -93,7 +93,7 @@ class Scope:
             return Calls.NONE
         self.reconfigured.add(service)
         is_explained = all(name.startswith(_SELF_EXPLAINING) for name in differing)
-        calls = Calls.NONE if is_explained else declared & Calls.ALL or Calls.ALL
+        calls = Calls.NONE if is_explained else _unexplained_calls(declared)
         self._add_outbound(service, old, new, differing, calls)
         if is_explained or "mesh-gateway" in new:
             return calls
@@ -193,8 +193,9 @@ def compute_scope(plan: Plan, default_allow: bool) -> Steps[Scope]:
         role = ROLES[row.kind]
         scope.proxied.add(service)
         if plan.edits and _may_reconfigure(plan, old, row):
-            was, now = yield from _compile_differences(plan, old, new, key)
-            calls = scope.add(service, was, now, declared[service, role] | declared[WILDCARD, role])
+            own = declared[service, role] | declared[WILDCARD, role]
+            was, now = yield from _compile_differences(plan, old, new, key, own)
+            calls = scope.add(service, was, now, own)
             is_crossing |= row.kind == MESH_GATEWAY and bool(calls)
         if is_crossing:
             scope.add_crossing(service, old.resources(plan.before, key))
@@ -229,7 +230,7 @@ def _may_reconfigure(plan: Plan, compiler: ProxyCompiler, row: Service) -> bool:
     """
     if row.kind == MESH_GATEWAY:
         keys = proxy_watch_keys(plan.before, row.instance_key, compiler).difference(export_watch_keys())
-    elif watch_intention_destination(row.connects_to) in plan.touched:
+    elif not plan.touched.isdisjoint(intention_watch_keys(row.connects_to or row.name)):
         return True
     else:
         keys = compiler.watch_keys(plan.before, row.instance_key)
@@ -237,21 +238,33 @@ def _may_reconfigure(plan: Plan, compiler: ProxyCompiler, row: Service) -> bool:
 
 
 def _compile_differences(
-    plan: Plan, old: ProxyCompiler, new: ProxyCompiler, key: str
+    plan: Plan, old: ProxyCompiler, new: ProxyCompiler, key: str, declared: Calls
 ) -> Steps[tuple[Resources, Resources]]:
     """Compiles as much of a proxy's old and new resources as `Scope.add` needs.
 
-    If the intentions and all upstreams differ, no other difference can add to the scope.
+    Once a sidecar's intentions differ, the rest matters only for its own calls. Those are settled if the plan
+    cannot affect them, or if all upstreams differ.
     """
-    was = old.outline(plan.before, key)
-    yield
-    now = new.outline(plan.after, key)
-    if was and was.keys() - {"egress"} <= _differing(was, now):
-        return was, now
+    before, after = old.sidecar(plan.before, key), new.sidecar(plan.after, key)
+    if before and after and _differing(was := old.intentions(before), now := new.intentions(after)):
+        is_inbound = _unexplained_calls(declared) in Calls.INBOUND and not before.proxy.mode
+        if is_inbound and plan.touched.isdisjoint(old.outbound_watch_keys(before)):
+            return was, now
+        yield
+        was |= old.listeners(before)
+        yield
+        now |= new.listeners(after)
+        if was.keys() - {"egress"} <= _differing(was, now):
+            return was, now
     yield
     was = old.resources(plan.before, key)
     yield
     return was, new.resources(plan.after, key)
+
+
+def _unexplained_calls(declared: Calls) -> Calls:
+    """The calls that a difference affects if it belongs to no single edge."""
+    return declared & Calls.ALL or Calls.ALL
 
 
 def _differing(old: Resources, new: Resources) -> set[str]:

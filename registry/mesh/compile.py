@@ -142,25 +142,39 @@ class ProxyCompiler:
             resources[0] = _with_omissions(resources[0].proxy, left_out)
         return outbound.resources | {resource.name: resource for resource in resources}, outbound
 
-    def outline(self, state: State, instance_key: str) -> dict[str, pb.Resource]:
-        """Returns only the intentions, the upstreams and the forward proxy among a sidecar's `resources`.
+    def sidecar(self, state: State, instance_key: str) -> Caller | None:
+        """Returns the argument for the methods that compile only a part of `resources`.
 
-        It is empty for a gateway, and for a proxy without an application.
+        It is None for a gateway, and for a proxy without an application.
         """
         row = self.proxy_row(state, instance_key)
-        cluster = state.cluster
-        application = application_of(state, row) if row and not row.is_gateway else None
-        if not row or not row.proxy or not cluster or not application:
-            return {}
+        if not row or not row.proxy or row.is_gateway or not state.cluster or not application_of(state, row):
+            return None
         proxy = self.effective_proxy(state, instance_key, row.proxy)
-        peers = self.peers(state)
-        ports = _compile_with_ports(state, proxy, application).ports if application.ports else NO_PORTS
-        resources = (
-            self._intentions_resource(state, cluster, proxy.destination_service, ports, peers),
-            *self.outbound.upstreams(Caller(state, cluster, instance_key, proxy, peers, SIDECAR_FEATURES)),
-            *self._egress_resources(state, instance_key, proxy),
-        )
-        return {resource.name: resource for resource in resources}
+        return Caller(state, state.cluster, row.instance_key, proxy, self.peers(state), SIDECAR_FEATURES)
+
+    def intentions(self, sidecar: Caller) -> dict[str, pb.Resource]:
+        state = sidecar.state
+        row = self.proxy_row(state, sidecar.instance_key)
+        application = row and application_of(state, row)
+        has_ports = application and application.ports
+        ports = _compile_with_ports(state, sidecar.proxy, application).ports if has_ports else NO_PORTS
+        service = sidecar.proxy.destination_service
+        resource = self._intentions_resource(state, sidecar.cluster, service, ports, sidecar.peers)
+        return {resource.name: resource}
+
+    def listeners(self, sidecar: Caller) -> dict[str, pb.Resource]:
+        """Returns the upstreams and the forward proxy, without targets and endpoints."""
+        egress = self._egress_resources(sidecar.state, sidecar.instance_key, sidecar.proxy)
+        return {resource.name: resource for resource in (*self.outbound.upstreams(sidecar), *egress)}
+
+    def outbound_watch_keys(self, sidecar: Caller) -> Iterator[WatchKey]:
+        """Yields the keys of the config entries and intentions that can change the sidecar's own calls.
+
+        They do not suffice for a transparent proxy.
+        """
+        yield from (watch_config_entry(*key) for key in inbound_entry_keys(sidecar.proxy.destination_service))
+        yield from self.outbound.watch_keys(sidecar.state, sidecar.cluster, sidecar.proxy)
 
     def unread_ports(self, state: State, instance_key: str) -> list[str]:
         """Returns the ports to which a sidecar passes TCP streams uninspected, without a whole compile."""
@@ -299,10 +313,8 @@ def proxy_watch_keys(
     keys.add(watch_connect(proxy.proxy.destination_service))  # for the proxy's maintenance check
     application = key_of(proxy.datacenter, proxy.node, proxy.proxy.destination_service_id)
     keys.add(watch_instance(application))  # for the application's port
-    keys.update(map(watch_intention_destination, (proxy.proxy.destination_service, WILDCARD)))
-    keys.add(WATCH_DEFAULTS)
-    keys.add(WATCH_GROUPS)  # an intention's source may be a sameness group
     service = proxy.proxy.destination_service
+    keys.update(intention_watch_keys(service))
     keys.add(watch_experiments_on(service))
     entries = set(inbound_entry_keys(service))
     entries |= {(JwtProvider.KIND, name) for name in required_jwt_providers(state, service)}
@@ -313,6 +325,11 @@ def proxy_watch_keys(
     if proxy.is_transparent:
         keys.update(inference_watch_keys(state, proxy.proxy))
     return frozenset(keys | {watch_config_entry(*entry) for entry in entries})
+
+
+def intention_watch_keys(service: str) -> tuple[WatchKey, ...]:
+    """They include the sameness groups, because an intention's source may be one."""
+    return *map(watch_intention_destination, (service, WILDCARD)), WATCH_DEFAULTS, WATCH_GROUPS
 
 
 def _with_authorizers(proxy: Proxy, own: ServiceDefaults) -> Proxy:

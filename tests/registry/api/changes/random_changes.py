@@ -28,7 +28,7 @@ def random_entries(rng: random.Random) -> list[dict]:
             (0.1, entry("router", name, Routes=[{"Destination": {"NumRetries": rng.randint(1, 3)}}])),
         )
         chosen += (it for share, it in kinds if rng.random() < share)
-    return chosen
+    return chosen if rng.random() < 0.5 else rng.sample(chosen, min(len(chosen), 2))
 
 
 def _sources(rng):

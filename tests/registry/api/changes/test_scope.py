@@ -8,7 +8,7 @@ from registry.changes.plan import build_plan, read_entries
 from registry.changes.scope import compute_scope
 from registry.mesh import outbound
 from registry.mesh.compile import ProxyCompiler
-from tests.support.control_plane.changes import entry, intentions
+from tests.support.control_plane.changes import default, entry, intentions
 from tests.support.control_plane.registry import service
 from weft.kernel.steps import run_steps
 
@@ -31,7 +31,7 @@ async def test_plan_that_changes_only_owners_compiles_no_proxy(shop, monkeypatch
     plan = run_steps(build_plan(shop.state, writes))
     assert plan.revisions
     monkeypatch.delattr(ProxyCompiler, "resources")
-    monkeypatch.delattr(ProxyCompiler, "outline")
+    monkeypatch.delattr(ProxyCompiler, "sidecar")
     scope = run_steps(compute_scope(plan, True))
     assert "stock" in scope.proxied
     assert not scope.reconfigured
@@ -65,3 +65,10 @@ async def test_plan_that_changes_intentions_and_upstreams_compiles_no_whole_prox
     scope = run_steps(compute_scope(run_steps(build_plan(shop.state, writes)), True))
     assert scope.called == {"web", "jobs", "orders"}
     assert scope.relistened == {("web", "orders"), ("jobs", "orders")}
+
+
+async def test_plan_of_a_default_intention_compiles_no_upstream(shop, monkeypatch):
+    monkeypatch.delattr(outbound.OutboundCompiler, "fit_to_budget")
+    writes, _ = run_steps(read_entries(shop.state, [orjson.dumps(default("deny"))]))
+    scope = run_steps(compute_scope(run_steps(build_plan(shop.state, writes)), True))
+    assert (scope.called, scope.edges) == ({"web", "jobs", "orders", "stock"}, set())

@@ -167,13 +167,15 @@ def test_calls_of_a_peer_count_as_denied_when_their_export_ends(east):
     assert impact.effects == [Effect(*FROM_PEER, 7, "deny", 0)]
 
 
-@pytest.mark.parametrize("seeds", [12, pytest.param(400, marks=pytest.mark.long)])
-def test_outlines_give_the_scope_of_whole_compiles(east, monkeypatch, seeds):
+@pytest.mark.parametrize("seeds", [15, pytest.param(400, marks=pytest.mark.long)])
+def test_partial_compiles_give_the_scope_of_whole_compiles(east, monkeypatch, seeds):
     ports = NamedPort("main", 8080), NamedPort("admin", 8081)
     upstreams = Upstream("orders", 9191), Upstream("audit", 9192)
     east.world.register(service("jobs-1", "jobs", ports=ports), proxy("jobs-1", "jobs", upstreams=upstreams))
     east.world.register(service("jobs-2", "jobs"), proxy("jobs-2", "jobs", mode="transparent"))
     east.world.register(proxy("gone", "audit", upstreams=(Upstream("jobs", 9191),)))
+    named = Upstream("orders", 9191, destination_instance="orders-1")
+    east.world.register(service("audit-9", "audit"), proxy("audit-9", "audit", upstreams=(named,)))
     state = east.world.state
     compared = 0
     for seed in range(seeds):
@@ -185,7 +187,7 @@ def test_outlines_give_the_scope_of_whole_compiles(east, monkeypatch, seeds):
             continue
         scope = run_steps(compute_scope(plan, True))
         with monkeypatch.context() as patch:
-            patch.setattr(ProxyCompiler, "outline", lambda *_: {})
+            patch.setattr(ProxyCompiler, "sidecar", lambda *_: None)
             assert scope == run_steps(compute_scope(plan, True)), seed
         state = plan.after
         compared += 1
