@@ -45,7 +45,7 @@ from .link_frames import (
 
 log = structlog.get_logger(__name__)
 
-IDLE_TIMEOUT_S = 30.0  # the server closes a link that is silent for this long; an agent pings every second
+IDLE_TIMEOUT_S = 30.0  # a link closes after one such period of silence; an agent pings every second
 CREDIT_S = 120.0  # how long a response waits for flow-control credit; an agent's slowest client takes 16 s
 CLOSE_S = 0.5  # the wait for the agent's WebSocket close frame
 TOKENS_EVERY_S = 0.5  # the pause between searches for blocking queries whose token was deleted
@@ -75,7 +75,6 @@ class Links:
         """
         socket = web.WebSocketResponse(
             timeout=CLOSE_S,
-            receive_timeout=IDLE_TIMEOUT_S,
             protocols=(frames.PROTOCOL,),
             compress=False,
             max_msg_size=frames.MESSAGE_BYTES_MAX,
@@ -161,12 +160,15 @@ class _Link:
         self._outbox = Outbox()
         self._running: dict[int, _Stream] = {}
         self._is_leaving = False
+        self._has_heard = True  # in the current period of IDLE_TIMEOUT_S
         self._tasks = Tasks()
 
     async def run(self) -> None:
         self._send_pong()
         try:
-            await run_until_first(self._read_frames(), self._outbox.run(self._socket.send_bytes))
+            await run_until_first(
+                self._read_frames(), self._outbox.run(self._socket.send_bytes), self._await_silence()
+            )
         finally:
             for carried in list(self._running.values()):
                 self._finish_request(carried)
@@ -190,9 +192,16 @@ class _Link:
             again = self._running[carried.id] = _Stream(carried.id, carried.request)
             self._spawn(again)
 
+    async def _await_silence(self) -> None:
+        """A timeout for each message would cost a small request a twentieth of its time."""
+        while self._has_heard:
+            self._has_heard = False
+            await asyncio.sleep(IDLE_TIMEOUT_S)
+
     async def _read_frames(self) -> None:
-        with suppress(TimeoutError, DecodeError, UnicodeDecodeError):
+        with suppress(DecodeError, UnicodeDecodeError):
             while (message := await self._socket.receive()).type is WSMsgType.BINARY:
+                self._has_heard = True
                 for frame in frames.FROM_AGENT.decode(message.data):
                     if isinstance(frame, RequestFrame) and frame.id in self._running:
                         return
@@ -246,7 +255,7 @@ class _Link:
             self._parts.limits.connections.release(self._source)
 
     def _spawn(self, carried: _Stream) -> None:
-        carried.task = self._tasks.spawn(self._serve_request(carried), "link request")
+        carried.task = self._tasks.spawn_now(self._serve_request(carried), "link request")
 
     async def _serve_request(self, carried: _Stream) -> None:
         try:

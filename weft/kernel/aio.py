@@ -63,6 +63,19 @@ class Tasks:
         task.add_done_callback(self._on_done)
         return task
 
+    def spawn_now(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
+        """Like `spawn`, but runs `work` up to its first wait before it returns.
+
+        Work that need not wait then costs no turn of the event loop.
+        """
+        task = asyncio.get_running_loop().create_task(work, name=name, eager_start=True)
+        if task.done():
+            self._on_done(task)
+        else:
+            self._running.add(task)
+            task.add_done_callback(self._on_done)
+        return task
+
     def spawn_loop(self, work: Work, name: str) -> asyncio.Task[None]:
         """Runs `work()` until it returns, and starts it again after each failure, with back-off.
 

@@ -45,6 +45,20 @@ async def test_a_task_that_fails_is_logged_by_name() -> None:
     assert [(entry["log_level"], entry["task"]) for entry in logs] == [("error", "renewal")]
 
 
+async def test_task_that_starts_now_is_owned_and_reported_like_any_other() -> None:
+    tasks = Tasks()
+
+    async def fail() -> None:
+        raise ValueError("no")
+
+    with structlog.testing.capture_logs() as logs:
+        assert tasks.spawn_now(fail(), "request").done()
+    assert [(entry["log_level"], entry["task"]) for entry in logs] == [("error", "request")]
+    waiting = tasks.spawn_now(asyncio.Event().wait(), "watch")
+    await tasks.close()
+    assert waiting.cancelled()
+
+
 async def test_close_logs_nothing_for_finished_task() -> None:
     tasks = Tasks()
 

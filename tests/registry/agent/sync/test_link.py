@@ -465,3 +465,17 @@ async def test_stopping_server_declines_new_requests() -> None:
         assert await told(socket, frames.RequestFrame(1, "PUT", "/v1/kv/a", [], b"1")) == frames.Declined(1)
         await socket.close()
         await closing
+
+
+async def test_server_closes_a_silent_link_but_not_one_that_pings(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server_end, "IDLE_TIMEOUT_S", 0.3)
+    async with running_registry() as server, opened(server) as silent, opened(server) as pinging:
+        for socket in silent, pinging:
+            await socket.receive()  # the greeting
+        closing = asyncio.ensure_future(silent.receive())
+        async with asyncio.timeout(10):
+            while not closing.done():
+                assert isinstance(await told(pinging, frames.Ping()), frames.Pong)
+                await asyncio.sleep(0.02)
+        assert closing.result().type is aiohttp.WSMsgType.CLOSE
+        assert isinstance(await told(pinging, frames.Ping()), frames.Pong)
