@@ -113,12 +113,13 @@ class AuditFiles:
         size = self._size + added_bytes
         if size > self._bytes_max:
             return False
+        if size <= SHORT_DISK_BYTES // self._count_max:
+            return True
         try:
             check_room(self._path.parent, added_bytes)
         except OSError as error:
-            if size > SHORT_DISK_BYTES // self._count_max:
-                log.warning("rotating the audit log early", path=str(self._path), error=error.strerror)
-                return False
+            log.warning("rotating the audit log early", path=str(self._path), error=error.strerror)
+            return False
         return True
 
     def sync(self) -> None:

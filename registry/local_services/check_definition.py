@@ -1,7 +1,7 @@
 """Reads a health check's definition, as Consul's clients write it."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Annotated, Any
 from urllib.parse import urlsplit
 
@@ -15,6 +15,7 @@ from weft.formats.reader import either, seconds
 from weft.kernel.addresses import split_host_port
 from weft.protocol.check_kinds import ALIAS, DIALLED, POLLED, PROBED, TTL
 
+from ..catalog.rows import with_values
 from ..catalog.tables.checks import (
     CHECK_ARGS_MAX,
     CRITICAL,
@@ -136,7 +137,8 @@ def to_definition(body: Probe, prefix: str, args: tuple[str, ...] = ()) -> Check
 
 
 def _with_one_target(definition: CheckDefinition) -> CheckDefinition:
-    return definition.with_targets({kind: "" for kind in DIALLED if kind is not definition.dialled})
+    dialled = definition.dialled
+    return definition.with_targets({kind: "" for kind in DIALLED if kind is not dialled})
 
 
 def _output_size(size: int) -> int:
@@ -247,7 +249,7 @@ def clamp_durations(definition: CheckDefinition) -> CheckDefinition:
     """Lengthens durations that are below their minimum, as Consul does."""
     interval_ms = definition.interval_ms and max(definition.interval_ms, round(INTERVAL_MIN_S * 1000))
     after_ms = definition.deregister_critical_after_ms
-    return replace(
+    return with_values(
         definition,
         interval_ms=interval_ms,
         deregister_critical_after_ms=after_ms and max(after_ms, round(DEREGISTER_AFTER_MIN_S * 1000)),

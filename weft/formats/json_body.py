@@ -36,7 +36,8 @@ def decode_json(body: bytes) -> object:
         value = orjson.loads(text)
     except (orjson.JSONDecodeError, ConfigError) as error:
         raise Undecodable(str(error)) from None
-    _check_depth(value)
+    if text.count(b"{") + text.count(b"[") >= DEPTH_MAX:
+        _check_depth(value)
     return value
 
 

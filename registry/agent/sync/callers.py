@@ -171,7 +171,8 @@ class RemoteCallers:
     async def _fetch_token(self, secret: str) -> None:
         asked_at = self._clock.monotonic()
         try:
-            token = self._parse_token(await self._servers.request("GET", self._look_up, secret), asked_at)
+            response = await self._servers.request("GET", self._look_up, secret)
+            token = self._parse_token(response, asked_at, self._cache.get(secret))
         except WeftError:
             token = None
         self._is_cut_off = token is None
@@ -182,7 +183,9 @@ class RemoteCallers:
             self._cache.clear()
         self._cache[secret] = token
 
-    def _parse_token(self, response: ServerResponse, asked_at: float) -> CachedToken | None:
+    def _parse_token(
+        self, response: ServerResponse, asked_at: float, known: CachedToken | None
+    ) -> CachedToken | None:
         """Parses the response to a token lookup. Returns None if the server could not do the lookup."""
         times = asked_at, self._clock.monotonic()
         self.default_allow = response.headers.get("X-Consul-Default-ACL-Policy") == "allow"
@@ -192,12 +195,14 @@ class RemoteCallers:
             return CachedToken(None, "", NEVER, *times)
         if response.status != 200:
             return None
+        fingerprint = hashlib.sha256(response.body + b"%d" % self.default_allow).hexdigest()
+        if known and known.fingerprint == fingerprint:
+            return CachedToken(known.caller, fingerprint, known.expires_at, *times)
         document = response.json()
         runs = _parse_runs(document)
         rules = parse_token_rules(document, self._datacenter)
         may = runs.reads if runs else Authorizer(rules, default_allow=self.default_allow)
         accessor = str(document["AccessorID"])
-        fingerprint = hashlib.sha256(response.body + b"%d" % self.default_allow).hexdigest()
         caller = Caller(may, accessor, accessor == ANONYMOUS_ACCESSOR, _holder(document), runs)
         return CachedToken(caller, fingerprint, _parse_expiry(document), *times)
 

@@ -183,7 +183,9 @@ def fields_equal(
     """Whether these fields are equal. An empty field equals a missing field."""
     if there is None or there is here:  # `apply_steps` keeps the objects that were sent
         return there is here
-    return [here.get(name) or None for name in fields] == [there.get(name) or None for name in fields]
+    ours = list(map(here.get, fields))
+    theirs = list(map(there.get, fields))
+    return ours == theirs or [value or None for value in ours] == [value or None for value in theirs]
 
 
 def apply_steps(remote: NodeState, *steps: Step) -> NodeState:

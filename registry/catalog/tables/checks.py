@@ -1,7 +1,7 @@
 """Health checks of nodes and instances. `cross_table/registrations.py` registers and deregisters them."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, fields
 from functools import lru_cache
 from typing import Any, Final, Self
 
@@ -79,7 +79,7 @@ class CheckDefinition:
 
     def with_targets(self, targets: Mapping[CheckKind, str]) -> Self:
         changes: dict[str, Any] = {kind.name: target for kind, target in targets.items()}
-        return replace(self, **changes)
+        return with_values(self, **changes)
 
     @property
     def dialled(self) -> CheckKind | None:
