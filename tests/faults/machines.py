@@ -1,7 +1,4 @@
-"""Machines as network namespaces on one bridge, and Weft's processes on them.
-
-The whole run has namespaces of its own. So it needs no root, reaches no other host, and leaves no process.
-"""
+"""Isolated machines with a disk and a firewall that can fail, and Weft's processes on them."""
 
 import contextlib
 import http.client
@@ -13,75 +10,45 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 from tests.faults import shim
+from tests.support.machines import isolated
 from tests.support.processes import Child, children, command_line
 
-ISOLATED = ("unshare", "--map-root-user", "--net", "--pid", "--fork", "--mount-proc", "--kill-child")
-PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
-BRIDGE, BRIDGE_NAME = "10.9.0.254", "bridge.test"
+BRIDGE, BRIDGE_NAME = isolated.OWN_ADDRESS, "bridge.test"
 WEFT = (sys.executable, "-m", "weft")
-_IS_ISOLATED = "FAULTS_ARE_ISOLATED"
-_OTHER_CLUSTER = ("CONSUL_", "WEFT_HTTP_", "WEFT_CLUSTER", "WEFT_CACERT")
 _FILLER = b"\0"
 _PREPARE = f"""
 mount -t tmpfs -o size=8g run /run
 printf '127.0.0.1 localhost\\n{BRIDGE} {BRIDGE_NAME}\\n' > /run/hosts
 mount --bind /run/hosts /etc/hosts
-ip link set lo up
-ip link add lan address 02:00:00:00:00:fe up type bridge
-ip addr add {BRIDGE}/24 dev lan
 """
 
 
 def isolate() -> None:
     """Starts this program again as the first process of new namespaces, and prepares them."""
-    if not os.environ.pop(_IS_ISOLATED, ""):
-        kept = {name: it for name, it in os.environ.items() if not name.startswith(_OTHER_CLUSTER)}
-        command = [*ISOLATED, sys.executable, *sys.orig_argv[1:]]
-        os.execvpe(command[0], command, kept | {"PATH": PATH, _IS_ISOLATED: "1"})
-    assert os.getpid() == 1, f"{_IS_ISOLATED} is set outside of the namespaces"
+    isolated.isolate()
     subprocess.run(["sh", "-ec", _PREPARE], check=True)
     shim.build()
 
 
-class Machine:
+class Machine(isolated.Machine):
     def __init__(self, name: str, number: int) -> None:
-        self.name, self.address = name, f"10.9.0.{number}"
+        super().__init__(name, number)
         self.disk = shim.DISKS / name
         (self.disk / "tmp").mkdir(parents=True)
-        self._network, self._host_name = _in_thread(lambda: _new_namespaces(name))
-        self.run(
-            f"ip link add eth0 address 02:00:00:00:00:{number:02x} type veth peer name {name} netns 1\n"
-            f"ip addr add {self.address}/24 dev eth0; ip link set eth0 up; ip link set lo up"
-        )
-        subprocess.run(["ip", "link", "set", "dev", name, "master", "lan", "up"], check=True)
 
-    def close(self) -> None:
-        subprocess.run(["ip", "link", "delete", "dev", self.name], check=True)
-        os.close(self._network)
-        os.close(self._host_name)
-
-    def inside(self, *command: str) -> list[str]:
-        return [
-            "nsenter",
-            f"--net=/proc/1/fd/{self._network}",
-            f"--uts=/proc/1/fd/{self._host_name}",
-            *command,
-        ]
-
-    def run(self, script: str) -> str:
-        return subprocess.check_output(self.inside("sh", "-ec", script), text=True)
+    def shell(self, script: str) -> str:
+        return self.run("sh", "-ec", script)
 
     def request(
         self, port: int, path: str, headers: dict[str, str], body: Any = None, *, timeout_s: float
     ) -> tuple[int, bytes]:
         """Sends a GET, or a PUT of the body, to the machine's loopback. The status is 0 without an answer."""
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
-            connection.sock = _in_thread(self._new_socket)
+            connection.sock = self.call(socket.socket)
             connection.sock.settimeout(timeout_s)
             try:
                 connection.sock.connect(("127.0.0.1", port))
@@ -96,15 +63,11 @@ class Machine:
     def filtered(self, hook: str, match: str, verdict: str) -> Iterator[Callable[[], int]]:
         """Meanwhile nftables applies the verdict. Yields a function that counts the packets that matched."""
         chain = f"chain it {{ type filter hook {hook} priority 0; {match} counter {verdict}; }}"
-        self.run(f"nft 'table ip fault {{ {chain}; }}'")
+        self.shell(f"nft 'table ip fault {{ {chain}; }}'")
         try:
-            yield lambda: int(self.run("nft list table ip fault").split("counter packets ")[1].split()[0])
+            yield lambda: int(self.shell("nft list table ip fault").split("counter packets ")[1].split()[0])
         finally:
-            self.run("nft delete table ip fault")
-
-    def _new_socket(self) -> socket.socket:
-        os.setns(self._network, os.CLONE_NEWNET)
-        return socket.socket()
+            self.shell("nft delete table ip fault")
 
 
 class Process:
@@ -163,15 +126,3 @@ class Process:
         with open(pipe, "rb", buffering=0) as source, self.log.open("ab", buffering=0) as log:
             while self._is_read.wait() and (data := source.read(65536)):
                 log.write(data.replace(_FILLER, b""))
-
-
-def _in_thread(function: Callable[[], Any]) -> Any:
-    """For a function that changes the namespace of its thread."""
-    with ThreadPoolExecutor(1) as thread:
-        return thread.submit(function).result()
-
-
-def _new_namespaces(host_name: str) -> list[int]:
-    os.unshare(os.CLONE_NEWNET | os.CLONE_NEWUTS)
-    socket.sethostname(host_name)
-    return [os.open(f"/proc/thread-self/ns/{it}", os.O_RDONLY) for it in ("net", "uts")]

@@ -195,7 +195,7 @@ class MeshUnderFaults:
 
         def problem() -> str:
             self.api("vm1", "kv/attach", 1)
-            if f"{address}:{HTTPS_PORT}" not in (links := vm1.run("ss -Htn state established")):
+            if f"{address}:{HTTPS_PORT}" not in (links := vm1.shell("ss -Htn state established")):
                 return f"the agent of vm1 is not at {server}: {links}"
             rows = self.api(server, "mesh/proxies")["Proxies"]
             if not any("/vm1/" in it["Instance"] and it["Server"] == server for it in rows):

@@ -12,16 +12,15 @@ import struct
 import subprocess
 import sys
 import uuid
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests.support.machines import slow_link
+from tests.support.machines.namespaces import BRIDGE, READY, Namespaces, NewNamespaces
 from tests.support.machines.nspawn_container import Booted
-from tests.support.processes import Child, children
+from tests.support.processes import Child
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
@@ -30,8 +29,7 @@ TIMEOUT_S = 60.0
 DISK = "8g"  # of a booted host; it lies in memory, and takes only what is written
 WALL_CLOCK = "/usr/local/lib/wall_clock.so"
 _PATH = f"{Path(sys.executable).parent}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-_BOOT = """
-set -e
+_BOOT = f"""
 # Without `volatile`, a machine that loses its power syncs the whole disk, and the others' logs stall.
 rm -rf "$1/work/work"
 mount -t overlay overlay -o volatile,lowerdir=/,upperdir="$1/upper",workdir="$1/work" "$1/root"
@@ -40,7 +38,7 @@ mount --rbind /dev "$1/root/dev"
 mount -t tmpfs tmpfs "$1/root/run"
 hostname "$2"
 ip link set lo up
-echo booted
+{READY}
 exec chroot "$1/root" sh -c 'sleep infinity & wait'
 """
 
@@ -50,6 +48,7 @@ class Host:
 
     def __init__(self, lan: Lan, number: int, name: str, folder: Path) -> None:
         self._lan = lan
+        self._number = number
         self._port = f"port{number}"
         self._folder = folder
         self._started: list[Child] = []
@@ -57,17 +56,16 @@ class Host:
         self.address = f"{lan.prefix}.{number}"
         self.variables: dict[str, str] = {}  # of typed commands
         self._exports = ""
-        self._mac = f"02:00:00:00:00:{number:02x}"  # it outlives the power, as the neighbours' caches do
         self._make_disk()
         self.power_on()
 
     def power_on(self) -> None:
         """With the files that it had. Nothing runs yet."""
         self._pid = self._boot()
+        self._network = Namespaces(self._pid)
         self.has_power = True
         self._lan.plug(self._port, self._pid)
-        up = f"ip addr add {self.address}/24 dev eth0 && ip link set eth0 address {self._mac} up"
-        subprocess.run([*self.in_network(), "sh", "-c", up], env=_environment(), check=True)
+        self._network.bring_up(self.address, self._number)
 
     def move(self) -> None:
         """It gets an address that no machine has had, at once if it has power."""
@@ -115,11 +113,11 @@ class Host:
 
     def connect(self, port: int, timeout_s: float = TIMEOUT_S) -> socket.socket:
         """A connection to the machine's own loopback."""
-        return _within(self._pid, "net", lambda: socket.create_connection(("127.0.0.1", port), timeout_s))
+        return self._network.connect(port, timeout_s)
 
     def in_network(self) -> list[str]:
         """Put before a command, this runs it in the machine's network, with our files."""
-        return ["nsenter", "--target", str(self._pid), "--net"]
+        return self._network.inside()
 
     def attach(self, other: Lan, address: str) -> None:
         """Gives the machine an eth1 in another network, until it loses its power."""
@@ -145,7 +143,7 @@ class Host:
             self._lan.run("ip", "link", "set", host._port, *island)
 
     def heal(self) -> None:
-        self._lan.run("ip", "link", "set", self._port, "master", "lan")
+        self._lan.run("ip", "link", "set", self._port, "master", BRIDGE)
 
     @contextlib.contextmanager
     def delayed(self, delay_s: float) -> Iterator[None]:
@@ -156,7 +154,7 @@ class Host:
             try:
                 assert cable.stdout.readline() == b"ready\n", "no TAP devices can be made here"
                 self._lan.run("ip", "link", "add", bridge, "up", "type", "bridge")
-                for link, master in ((far, "lan"), (near, bridge), (self._port, bridge)):
+                for link, master in ((far, BRIDGE), (near, bridge), (self._port, bridge)):
                     self._lan.run("ip", "link", "set", link, "master", master, "up")
                 yield
             finally:
@@ -170,13 +168,12 @@ class Host:
 
     def _boot(self) -> int:
         """Its first process."""
-        command = ["unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child"]
-        self._holder, pid = _held([*command, "sh", "-c", _BOOT, "boot", str(self._folder), self.name])
-        return pid
+        kinds = ("--net", "--mount", "--uts", "--ipc", "--pid")
+        self._namespaces = NewNamespaces(kinds, _BOOT, str(self._folder), self.name)
+        return self._namespaces.pid
 
     def _halt(self) -> None:
-        self._holder.kill()  # its child goes with it, and the namespace with that
-        self._holder.close()
+        self._namespaces.close()
 
     @property
     def _output(self) -> Path:
@@ -280,7 +277,7 @@ class BootedHost(Host):
 
     def _boot(self) -> int:
         place = (self._tree, self._folder / "console", self._disk, self.name)
-        self._booted = _within(self._lan.pid, "mnt", lambda: _Booting(*place))
+        self._booted = self._lan.call(lambda: _Booting(*place), "mnt")
         return self._booted.init
 
     def _halt(self) -> None:
@@ -295,14 +292,13 @@ class _Booting(Booted):
         )
 
 
-class Lan:
+class Lan(NewNamespaces):
     """A bridge in a namespace of its own. That also holds the disks of booted hosts."""
 
     def __init__(self, folder: Path, prefix: str = PREFIX) -> None:
+        super().__init__(("--net", "--mount"), _SWITCH)
         self.prefix = prefix
         self._folder = folder
-        command = ["unshare", "--net", "--mount", "--fork", "--kill-child", "sh", "-c", _SWITCH]
-        self._holder, self.pid = _held(command)
         self._hosts: list[Host] = []
         self.next_number = itertools.count(1).__next__
 
@@ -312,26 +308,17 @@ class Lan:
         self._hosts.append(made)
         return made
 
-    def plug(self, port: str, pid: int, device: str = "eth0") -> None:
-        """Gives the machine of process `pid` a network device."""
-        self.run("ip", "link", "add", port, "type", "veth", "peer", "name", device, "netns", str(pid))
-        self.run("ip", "link", "set", port, "master", "lan", "up")
-
-    def run(self, *command: str) -> None:
-        subprocess.run(self.inside(*command), check=True)
-
-    def inside(self, *command: str) -> list[str]:
-        return ["nsenter", "--target", str(self.pid), "--net", "--mount", *command]
-
     def close(self) -> None:
         for host in self._hosts:
             host.power_off()
-        self._holder.kill()
-        self._holder.close()
+        super().close()
 
 
-_SWITCH = """
-ip link add lan up type bridge && ip link add island up type bridge && echo booted && exec sleep infinity
+_SWITCH = f"""
+ip link add {BRIDGE} up type bridge
+ip link add island up type bridge
+{READY}
+exec sleep infinity
 """
 _TIMEDATECTL = """#!/bin/sh
 [ "$*" = "set-ntp true" ] && dd if=/dev/zero of=/etc/wall-clock bs=8 count=1 conv=notrunc status=none
@@ -352,27 +339,6 @@ def fit_clock(tree: Path) -> None:
     (drop_ins / "wall-clock.conf").write_text(f"[Service]\nEnvironment=LD_PRELOAD={WALL_CLOCK}\n")
     (tree / "usr/local/bin/timedatectl").write_text(_TIMEDATECTL)
     (tree / "usr/local/bin/timedatectl").chmod(0o755)
-
-
-def _within(pid: int, kind: str, function: Callable[[], Any]) -> Any:
-    """Calls it in a namespace of that process."""
-
-    def inside() -> Any:
-        with Path(f"/proc/{pid}/ns/{kind}").open("rb") as namespace:
-            os.unshare(os.CLONE_FS)
-            os.setns(namespace)
-        return function()
-
-    with ThreadPoolExecutor(1) as thread:  # only this thread changes its namespace
-        return thread.submit(inside).result()
-
-
-def _held(command: list[str]) -> tuple[Child, int]:
-    """A process that keeps namespaces alive, and the first one in them."""
-    holder = Child(command, stdout=subprocess.PIPE, stdin=subprocess.DEVNULL)
-    assert holder.stdout.readline() == b"booted\n", f"{command[0]} cannot make namespaces here"
-    (first,) = children(holder.pid)
-    return holder, first
 
 
 def _environment() -> dict[str, str]:
