@@ -8,11 +8,11 @@ keeps its files.
 """
 
 import argparse
+import http.client
+import json
 import random
 import shutil
 import signal
-import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -21,9 +21,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.e2e.agent.machines import Machine, Machines
-from tests.e2e.cluster import network
-from tests.e2e.cluster.servers import ROOT, PartitionableServers, Server
+from tests.support.machines import isolated
+from tests.support.processes import free_port
+from tests.support.real_processes.agents import Agent, make_agent
+from tests.support.real_processes.servers import LoopbackServers, Process, Server, founders
 
 SERVERS, AGENTS = 3, 5
 SERVICES = 6  # ids that an agent may have
@@ -32,6 +33,8 @@ FAULT_EVERY_S = (0.5, 2.5)
 FAULT_LASTS_S = (1.0, 6.0)
 CHANGE_EVERY_S = 0.08
 POLL_S = 0.2
+CHANGE_S = 5.0  # for an answer
+NO_ANSWER = (OSError, http.client.HTTPException)
 
 Undo = Callable[[], None]
 
@@ -65,9 +68,10 @@ class Told:
 class Churn:
     """One run. `chance` decides everything that happens."""
 
-    def __init__(self, cluster: PartitionableServers, machines: Machines, chance: random.Random) -> None:
+    def __init__(self, cluster: LoopbackServers, agents: list[Agent], chance: random.Random) -> None:
         self.cluster = cluster
-        self.agents = machines.agents
+        self.agents = agents
+        self.everybody: list[Process] = [*cluster.servers, *agents]
         self.chance = chance
         self.told = Told()
         self.truth = {agent.name: Truth() for agent in self.agents}
@@ -80,7 +84,7 @@ class Churn:
         agent = self.chance.choice(self.agents)
         name = f"{agent.name}-{self.chance.randrange(SERVICES)}"
         kind = self.chance.choice(("register", "register", "deregister", "status", "status"))
-        if not agent.running or f"stop {agent.name}" in self._under_way():
+        if not agent.is_alive or f"stop {agent.name}" in self._under_way():
             return
         if kind == "register":
             check = {"CheckID": f"check-{name}", "TTL": "600s"}
@@ -92,7 +96,7 @@ class Churn:
             verb = self.chance.choice(("pass", "pass", "warn", "fail"))
             self._call(agent, f"/v1/agent/check/{verb}/check-{name}")
 
-    def _acknowledged(self, agent: Machine, name: str, there: bool, path: str, body: object = None) -> None:
+    def _acknowledged(self, agent: Agent, name: str, there: bool, path: str, body: object = None) -> None:
         truth = self.truth[agent.name]
         status = self._call(agent, path, body)
         if status is None:
@@ -103,10 +107,10 @@ class Churn:
         elif status != 500:  # 500: no server could say whether the token may
             raise AssertionError(f"{agent.name} {path}: {status}")
 
-    def _call(self, agent: Machine, path: str, body: object = None) -> int | None:
+    def _call(self, agent: Agent, path: str, body: object = None) -> int | None:
         try:
-            status, _ = agent.call("PUT", path, body)
-        except OSError:
+            status, _, _ = agent.call("PUT", path, body, timeout_s=CHANGE_S)
+        except NO_ANSWER:
             self.told.lost += 1
             return None
         self.told.acknowledged += status == 200
@@ -118,7 +122,7 @@ class Churn:
         """One thing goes wrong, for a while."""
         kinds = [self._kill_server, self._kill_agent, self._stop_server, self._stop_agent]
         kinds += [self._forget_node, self._plant_ghost]
-        if self.cluster.network.cuts:
+        if self.agents[0].machine:
             kinds += [self._cut_agent, self._cut_agent, self._cut_server]
         made = self.chance.choice(kinds)()
         if made:
@@ -137,16 +141,15 @@ class Churn:
 
     def heal_all(self) -> None:
         self.heal(float("inf"))
-        everybody: list[Server | Machine] = [*self.cluster.servers, *self.agents]
-        for each in everybody:
-            if not each.running:
-                each.start()
+        for each in self.everybody:
+            if not each.is_alive:
+                each.spawn()
 
-    def _kill(self, each: Server | Machine, kind: str) -> tuple[str, str, Undo] | None:
-        if not each.running or any(whose.endswith(each.name) for whose in self._under_way()):
+    def _kill(self, each: Process, kind: str) -> tuple[str, str, Undo] | None:
+        if not each.is_alive or any(whose.endswith(each.name) for whose in self._under_way()):
             return None
         each.kill()
-        return kind, f"kill {each.name}", each.start
+        return kind, f"kill {each.name}", each.spawn
 
     def _kill_server(self) -> tuple[str, str, Undo] | None:
         return self._kill(self.chance.choice(self.cluster.servers), "server killed")
@@ -154,8 +157,8 @@ class Churn:
     def _kill_agent(self) -> tuple[str, str, Undo] | None:
         return self._kill(self.chance.choice(self.agents), "agent killed")
 
-    def _stop(self, each: Server | Machine, kind: str) -> tuple[str, str, Undo] | None:
-        if not each.running or any(whose.endswith(each.name) for whose in self._under_way()):
+    def _stop(self, each: Process, kind: str) -> tuple[str, str, Undo] | None:
+        if not each.is_alive or any(whose.endswith(each.name) for whose in self._under_way()):
             return None
         each.signal(signal.SIGSTOP)
         return kind, f"stop {each.name}", lambda: each.signal(signal.SIGCONT)
@@ -169,19 +172,20 @@ class Churn:
     def _cut_agent(self) -> tuple[str, str, Undo]:
         """From one server, two, or all of them."""
         agent = self.chance.choice(self.agents)
-        others = self.chance.sample(range(SERVERS), self.chance.randint(1, SERVERS))
-        self.cluster.network.cut(agent.number, others)
+        others = self.chance.sample(self.cluster.servers, self.chance.randint(1, SERVERS))
+        agent.machine.cut(*(it.machine for it in others))
         return "agent cut off", "cut", self._mend
 
     def _cut_server(self) -> tuple[str, str, Undo]:
         server = self.chance.choice(self.cluster.servers)
-        everybody = [it for it in range(SERVERS + AGENTS) if it != server.number]
-        self.cluster.network.cut(server.number, self.chance.sample(everybody, self.chance.randint(1, 7)))
+        others = [it.machine for it in self.everybody if it is not server]
+        server.machine.cut(*self.chance.sample(others, self.chance.randint(1, 7)))
         return "server cut off", "cut", self._mend
 
     def _mend(self) -> None:
         """Every cut at once: the network knows no finer way."""
-        self.cluster.network.heal()
+        for each in self.everybody:
+            each.machine.heal()
 
     def _forget_node(self) -> tuple[str, str, Undo] | None:
         agent = self.chance.choice(self.agents)
@@ -197,11 +201,11 @@ class Churn:
 
     def _write(self, path: str, body: object) -> bool:
         server = self.chance.choice(self.cluster.servers)
-        if not server.running:
+        if not server.is_alive:
             return False
         try:
-            return self.cluster.call(server, "PUT", path, body, timeout_s=1.0)[0] == 200
-        except OSError:
+            return server.call("PUT", path, body, timeout_s=1.0)[0] == 200
+        except NO_ANSWER:
             return False
 
     # Judgement
@@ -226,7 +230,7 @@ class Churn:
             time.sleep(POLL_S)
         self.told.settled_s = time.monotonic() - healed
         for agent in self.agents:
-            here, truth = set(agent.get("/v1/agent/services")), self.truth[agent.name]
+            here, truth = set(_get(agent, "/v1/agent/services")), self.truth[agent.name]
             assert here - truth.unsure == truth.present - truth.unsure, f"{agent.name}: {here} {truth}"
             self.told.services += len(here)
         assert not self.differences(), "what was settled stays so"
@@ -236,7 +240,7 @@ class Churn:
         found: list[str] = []
         everywhere: dict[tuple[str, str], str] = {}  # (node, service id) -> status of its check
         for agent in self.agents:
-            services, checks = agent.get("/v1/agent/services"), agent.get("/v1/agent/checks")
+            services, checks = _get(agent, "/v1/agent/services"), _get(agent, "/v1/agent/checks")
             if services is None or checks is None:
                 return [f"{agent.name} does not answer"]
             for name, row in services.items():
@@ -248,13 +252,13 @@ class Churn:
 
     def _at_servers(self, node: str, name: str, port: int) -> Iterator[str]:
         for server in self.cluster.servers:
-            rows = self._get(server, f"/v1/catalog/node/{node}?stale") or {"Services": {}}
+            rows = _get(server, f"/v1/catalog/node/{node}?stale") or {"Services": {}}
             row = rows["Services"].get(name)
             if row is None or row["Port"] != port:
                 yield f"{server.name} has {row} for {name} of {node}, which listens on {port}"
 
     def _entries(self, server: Server, everywhere: dict[tuple[str, str], str]) -> Iterator[str]:
-        entries = self._get(server, "/v1/health/service/churned?stale")
+        entries = _get(server, "/v1/health/service/churned?stale")
         if entries is None:
             yield f"{server.name} does not answer"
             return
@@ -266,34 +270,41 @@ class Churn:
             if key in everywhere and statuses != {everywhere[key]}:
                 yield f"{server.name}: {key} is {everywhere[key]}, not {statuses}"
 
-    def _get(self, server: Server, path: str) -> Any:
-        try:
-            return self.cluster.ok(server, "GET", path)
-        except OSError, AssertionError:
-            return None
+
+def _get(process: Process, path: str) -> Any:
+    """The JSON of a GET; None where it is not answered with 200 just now."""
+    try:
+        status, _, body = process.call("GET", path)
+    except NO_ANSWER:
+        return None
+    return json.loads(body) if status == 200 else None
 
 
 @contextmanager
-def running(folder: Path, seed: int) -> Iterator[Churn]:
-    net = network.network(SERVERS + AGENTS)
-    with PartitionableServers(folder, net, SERVERS) as cluster:
-        machines = Machines(cluster, folder, SERVERS)
+def running(folder: Path, seed: int, machines: list[isolated.Machine]) -> Iterator[Churn]:
+    with founders(folder, SERVERS, machines=machines).started(at_once=True) as cluster:
+        agents = []
         try:
-            cluster.start_all()
-            for _ in range(AGENTS):
-                machines.add("--sync-interval", "2s").start()
-            yield Churn(cluster, machines, random.Random(seed))
+            for number in range(SERVERS, SERVERS + AGENTS):
+                agent = make_agent(cluster, f"a{number}", "--sync-interval=2s", f"--http-port={free_port()}")
+                agent.machine = machines[number] if machines else None
+                agent.flags += ("--advertise", agent.host)
+                agents.append(agent)
+                agent.start()
+            yield Churn(cluster, agents, random.Random(seed))
         except AssertionError:
-            print(*(f"--- {it.name} said:\n{it.said()}" for it in machines.agents), sep="\n")
+            print(*(f"--- {it.name} said:\n{it.said()[-3000:]}" for it in agents), sep="\n")
             raise
         finally:
-            machines.close()
+            for agent in agents:
+                if agent.running:
+                    agent.kill()
 
 
-def one(seed: int, seconds: float) -> Told:
+def one(seed: int, seconds: float, machines: list[isolated.Machine]) -> Told:
     """Raises AssertionError where the run does not hold; its files stay then."""
     folder = Path(tempfile.mkdtemp(prefix="weft-churn-"))
-    with running(folder, seed) as churn:
+    with running(folder, seed, machines) as churn:
         churn.settle()  # all are there before anything happens
         churn.told = Told()
         churn.run(seconds)
@@ -308,13 +319,9 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=1, help="with this seed and the following ones")
     parser.add_argument("--seconds", type=float, default=60.0)
     given = parser.parse_args()
-    if given.runs > 1:  # a network is made once in a process
+    with isolated.machines_if_possible(SERVERS + AGENTS) as machines:
         for seed in range(given.seed, given.seed + given.runs):
-            apart = [sys.executable, "-m", "tests.e2e.agent.churn", "--seed", str(seed)]
-            subprocess.run([*apart, "--seconds", str(given.seconds)], cwd=ROOT, check=True)
-        return
-    network.enter()
-    print(f"seed {given.seed}: {one(given.seed, given.seconds).line()}", flush=True)
+            print(f"seed {seed}: {one(seed, given.seconds, machines).line()}", flush=True)
 
 
 if __name__ == "__main__":

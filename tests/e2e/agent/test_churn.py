@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from tests.e2e.cluster.network import command_inside
-from tests.e2e.cluster.servers import ROOT
+from tests.support.machines.isolated import can_isolate
+from tests.support.sources import PROJECT
 
 RUN_S = 300
 
@@ -16,7 +16,7 @@ RUN_S = 300
 def test_catalog_converges_to_agent_state_under_churn(seed: int) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "tests.e2e.agent.churn", "--seed", str(seed), "--seconds", "60"],
-        cwd=ROOT,
+        cwd=PROJECT,
         capture_output=True,
         text=True,
         timeout=RUN_S,
@@ -24,5 +24,5 @@ def test_catalog_converges_to_agent_state_under_churn(seed: int) -> None:
     )
     print(done.stdout)
     assert done.returncode == 0, done.stderr
-    if not command_inside():
+    if not can_isolate():
         pytest.skip("this machine allows no network namespaces: nobody was cut off; the rest passed")

@@ -12,6 +12,7 @@ One client asks one server all the time, so that a server that hangs holds up it
 import asyncio
 import json
 import random
+import ssl
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
@@ -21,10 +22,10 @@ from typing import Any
 import aiohttp
 import grpc
 
-from tests.e2e.cluster.servers import PartitionableServers, Server
 from tests.simulation.history import History, Operation
 from tests.simulation.linearizability import DONE
 from tests.simulation.model import EMPTY, PUT, READ
+from tests.support.real_processes.servers import TOKEN, LoopbackServers, Server
 from weft.kernel.aio import Tasks
 from weft.pb.registration.v1 import registration_pb2 as pb
 from weft.pb.registration.v1 import registration_pb2_grpc
@@ -70,9 +71,7 @@ class Round:
 class Load:
     """`run` it beside faults; `stop` returns once every call has ended."""
 
-    def __init__(
-        self, cluster: PartitionableServers, name: str, seed: int, *, think_s: float = THINK_S
-    ) -> None:
+    def __init__(self, cluster: LoopbackServers, name: str, seed: int, *, think_s: float = THINK_S) -> None:
         self.round = Round(name)
         self._cluster = cluster
         self._draw = random.Random(seed)
@@ -86,8 +85,8 @@ class Load:
     def _session(self) -> aiohttp.ClientSession:
         return aiohttp.ClientSession(
             timeout=aiohttp.ClientTimeout(CALL_S),
-            connector=aiohttp.TCPConnector(ssl=self._cluster.tls, limit=0),
-            headers={"X-Consul-Token": self._cluster.token},
+            connector=aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=self._cluster.ca), limit=0),
+            headers={"X-Consul-Token": TOKEN},
         )
 
     def start(self) -> None:
@@ -153,7 +152,9 @@ class Load:
         """Over gRPC, where a server takes instances for its own node."""
         key = f"service {server.name}"
         root = self._cluster.ca.read_bytes()
-        async with grpc.aio.secure_channel(server.grpc, grpc.ssl_channel_credentials(root)) as channel:
+        async with grpc.aio.secure_channel(
+            server.told["grpc"], grpc.ssl_channel_credentials(root)
+        ) as channel:
             stub: Any = registration_pb2_grpc.RegistrationStub(channel)
             while not self._stopping:
                 with suppress(TimeoutError):
@@ -168,7 +169,7 @@ class Load:
 
         async def register() -> str:
             request = pb.RegisterRequest(definition_json=json.dumps(definition).encode())
-            metadata = (("x-consul-token", self._cluster.token),)
+            metadata = (("x-consul-token", TOKEN),)
             await stub.Register(request, metadata=metadata, timeout=CALL_S)
             return DONE
 
@@ -256,7 +257,7 @@ class Load:
         while not self._stopping:
             await asyncio.sleep(0.05)
             with suppress(OSError):
-                _, writer = await asyncio.open_connection(server.host, server.ports["https"])
+                _, writer = await asyncio.open_connection(*server.told["https"].split(":"))
                 writer.close()
                 return
 
@@ -265,7 +266,7 @@ class Load:
     ) -> Any:
         """The JSON; None where there is nothing. Raises Refused, or what leaves the outcome unknown."""
         body = {"Action": "allow", **changes} if changes else None
-        async with self._http.request(method, server.https + path, json=body) as answer:
+        async with self._http.request(method, f"https://{server.told['https']}{path}", json=body) as answer:
             text = await answer.text()
         if answer.status == 404:
             return None

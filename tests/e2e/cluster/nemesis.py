@@ -19,14 +19,14 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.e2e.cluster import network
 from tests.e2e.cluster.load import Load, Round, now_us
-from tests.e2e.cluster.servers import ELECTED_S, PartitionableServers, Server
+from tests.e2e.cluster.server_process import FREQUENT_SNAPSHOTS
 from tests.simulation.linearizability import linearizable
-from tests.support.waiting import eventually
+from tests.support.machines import isolated
+from tests.support.real_processes.servers import LoopbackServers, Server, founders
+from tests.support.waiting import HANG_S, eventually
 
-SNAPSHOT_AFTER_BYTES = 200_000  # some hundred writes: every few seconds
-ENTRIES_KEPT = 200  # a server that was away needs a snapshot
+ELECTED_S = 60.0  # two busy cores, and three interpreters that start
 WARM_S = 2.0
 AFTER_S = 1.5
 STOPPED_S = 4.0  # several elections
@@ -46,7 +46,7 @@ class Fault:
     notes: list[str] = field(default_factory=list)
 
 
-Nemesis = Callable[[PartitionableServers, Fault, Round], Awaitable[None]]
+Nemesis = Callable[[LoopbackServers, Fault, Round], Awaitable[None]]
 
 
 async def _call(work: Callable[..., object], *arguments: object) -> object:
@@ -54,30 +54,30 @@ async def _call(work: Callable[..., object], *arguments: object) -> object:
     return await asyncio.to_thread(work, *arguments)
 
 
-async def _leader(cluster: PartitionableServers, among: list[Server] | None = None) -> Server:
-    return await asyncio.to_thread(cluster.leader, among)
+async def _leader(cluster: LoopbackServers) -> Server:
+    return await asyncio.to_thread(cluster.leader, HANG_S)
 
 
-async def kill_leader(cluster: PartitionableServers, fault: Fault, found: Round) -> None:
+async def kill_leader(cluster: LoopbackServers, fault: Fault, found: Round) -> None:
     leader = await _leader(cluster)
     fault.at_us, fault.leaderless = now_us(), True
     leader.kill()
     await _recovers(cluster, fault, found, leader)
-    leader.start()
+    leader.spawn()
 
 
-async def kill_all(cluster: PartitionableServers, fault: Fault, found: Round) -> None:
+async def kill_all(cluster: LoopbackServers, fault: Fault, found: Round) -> None:
     for server in cluster.servers:
         server.signal(signal.SIGKILL)
     for server in cluster.servers:
         server.kill()
     fault.at_us = now_us()
     for server in cluster.servers:
-        server.start()
+        server.spawn()
     await _writes_again(fault, found)
 
 
-async def kill_during_snapshot(cluster: PartitionableServers, fault: Fault, found: Round) -> None:
+async def kill_during_snapshot(cluster: LoopbackServers, fault: Fault, found: Round) -> None:
     """Whoever writes a snapshot dies in the middle of it; every other time, all of them."""
     leader = await _leader(cluster)
     caught = await asyncio.to_thread(_catch_snapshot, cluster)
@@ -91,23 +91,23 @@ async def kill_during_snapshot(cluster: PartitionableServers, fault: Fault, foun
         fault.leaderless = True
         await _recovers(cluster, fault, found, leader)
     for server in victims:
-        server.start()
+        server.spawn()
     await _writes_again(fault, found)
 
 
-def _catch_snapshot(cluster: PartitionableServers) -> Server | None:
+def _catch_snapshot(cluster: LoopbackServers) -> Server | None:
     """Stops the first server that is seen with half a snapshot on its disk."""
     end = time.monotonic() + 20
     while time.monotonic() < end:
         for server in cluster.servers:
-            if server.makes_snapshot():
+            if any((server.data / "log").glob("snapshot-*.tmp")):
                 server.signal(signal.SIGSTOP)  # until it is killed
                 return server
         time.sleep(0.001)
     return None
 
 
-async def pause_leader(cluster: PartitionableServers, fault: Fault, found: Round) -> None:
+async def pause_leader(cluster: LoopbackServers, fault: Fault, found: Round) -> None:
     """SIGSTOP: when it comes back it believes that it leads, and has calls waiting."""
     leader = await _leader(cluster)
     fault.at_us, fault.leaderless = now_us(), True
@@ -119,18 +119,19 @@ async def pause_leader(cluster: PartitionableServers, fault: Fault, found: Round
         leader.signal(signal.SIGCONT)
 
 
-async def partition_leader(cluster: PartitionableServers, fault: Fault, found: Round) -> None:
+async def partition_leader(cluster: LoopbackServers, fault: Fault, found: Round) -> None:
     """Clients still reach it."""
     leader = await _leader(cluster)
     fault.at_us, fault.leaderless = now_us(), True
-    others = [server.number for server in cluster.servers if server is not leader]
-    await _call(cluster.network.cut, leader.number, others)
+    others = [server.machine for server in cluster.servers if server is not leader]
+    await _call(leader.machine.cut, *others)
     fault.done_us = now_us()
     try:
         await _recovers(cluster, fault, found, leader)
         await asyncio.sleep(STOPPED_S)
     finally:
-        await _call(cluster.network.heal)
+        for server in cluster.servers:
+            await _call(server.machine.heal)
 
 
 NEMESES: dict[str, Nemesis] = {
@@ -144,10 +145,10 @@ NEMESES: dict[str, Nemesis] = {
 CYCLE = ("kill-leader", "kill-all", "kill-during-snapshot", "pause-leader", "partition-leader")
 
 
-async def _recovers(cluster: PartitionableServers, fault: Fault, found: Round, gone: Server) -> None:
+async def _recovers(cluster: LoopbackServers, fault: Fault, found: Round, gone: Server) -> None:
     """Returns when another server leads and a write has been answered."""
     others = [server for server in cluster.servers if server is not gone]
-    await _call(eventually, lambda: cluster.leader(others) is not gone, "another server leads")
+    await _call(eventually, lambda: cluster.leader(HANG_S, asked=others) is not gone, "another server leads")
     fault.leader_s = (now_us() - fault.at_us) / 1e6
     await _writes_again(fault, found)
 
@@ -160,7 +161,7 @@ async def _writes_again(fault: Fault, found: Round) -> None:
     fault.write_s = (at_us - fault.at_us) / 1e6
 
 
-async def play(cluster: PartitionableServers, number: int, name: str) -> tuple[Fault, Round]:
+async def play(cluster: LoopbackServers, number: int, name: str) -> tuple[Fault, Round]:
     """One round. Raises AssertionError when something does not hold."""
     load = Load(cluster, f"round-{number}", number)
     load.start()
@@ -169,7 +170,7 @@ async def play(cluster: PartitionableServers, number: int, name: str) -> tuple[F
         await asyncio.sleep(WARM_S)
         await NEMESES[name](cluster, fault, load.round)
         for server in cluster.servers:
-            await _call(cluster.wait, server)
+            await _call(server.until_consistent)
         await asyncio.sleep(AFTER_S)
         await load.stop()
         await judge(cluster, load)
@@ -178,7 +179,7 @@ async def play(cluster: PartitionableServers, number: int, name: str) -> tuple[F
     return fault, load.round
 
 
-async def judge(cluster: PartitionableServers, load: Load) -> None:
+async def judge(cluster: LoopbackServers, load: Load) -> None:
     """What the clients were told, against what the servers show."""
     found = load.round
     await load.read_all()
@@ -243,19 +244,16 @@ def chosen(rounds: int, cuts: bool) -> list[str]:
     return names
 
 
-async def run(folder: Path, rounds: int) -> Figures:
+async def run(folder: Path, rounds: int, machines: list[isolated.Machine]) -> Figures:
     """All rounds on one cluster. Raises AssertionError."""
     figures = Figures()
-    way = network.network(3)
-    launcher = (f"--snapshot-after-bytes={SNAPSHOT_AFTER_BYTES}", f"--entries-kept={ENTRIES_KEPT}")
-    with PartitionableServers(folder, way, 3, *launcher) as cluster:
-        await _call(cluster.start_all)
-        for number, name in enumerate(chosen(rounds, way.cuts), 1):
+    with founders(folder, 3, FREQUENT_SNAPSHOTS, machines).started(at_once=True) as cluster:
+        for number, name in enumerate(chosen(rounds, cuts=bool(machines)), 1):
             fault, found = await play(cluster, number, name)
             figures.add(fault, found)
             print(_told(number, fault, found), flush=True)
         for server in cluster.servers:
-            await _call(server.end)
+            await _call(server.stop)
     return figures
 
 
@@ -273,13 +271,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--rounds", type=int, default=20)
     given = parser.parse_args()
-    network.enter()
-    folder = Path(tempfile.mkdtemp(prefix="weft-nemesis-"))
-    try:
-        print(asyncio.run(run(folder, given.rounds)))
-    except AssertionError as error:
-        print(f"FAILED: {error}\nfiles are in {folder}", file=sys.stderr)
-        return 1
+    with isolated.machines_if_possible(3) as machines:
+        folder = Path(tempfile.mkdtemp(prefix="weft-nemesis-"))
+        try:
+            print(asyncio.run(run(folder, given.rounds, machines)))
+        except AssertionError as error:
+            print(f"FAILED: {error}\nfiles are in {folder}", file=sys.stderr)
+            return 1
     shutil.rmtree(folder)
     return 0
 

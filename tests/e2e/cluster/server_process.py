@@ -1,13 +1,19 @@
 """`weft` with other numbers: for what tests need and no operator should be able to set.
 
-python -m tests.e2e.cluster.server_process [--snapshot-after-bytes N] [--entries-kept N] [--next-version]
-    -- server ...
+Give a server `FREQUENT_SNAPSHOTS` or `NEXT_VERSION` as its `weft`.
 """
 
 import argparse
 import faulthandler
 import signal
 import sys
+
+from tests.support.sources import PROJECT
+
+_COMMAND = ("env", f"PYTHONPATH={PROJECT}", sys.executable, "-m", "tests.e2e.cluster.server_process")
+FREQUENT_SNAPSHOTS = (*_COMMAND, "--snapshot-after-bytes=200000", "--entries-kept=200", "--")
+"""A snapshot follows some hundred writes, and a server that was away needs one."""
+NEXT_VERSION = (*_COMMAND, "--next-version", "--")
 
 
 def _be_the_next_version() -> None:

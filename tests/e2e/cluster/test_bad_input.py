@@ -10,9 +10,8 @@ import pytest
 
 from ca import operator_key
 from registry.replica.frames import encode_frame
-from tests.e2e.cluster.network import Loopback
-from tests.e2e.cluster.servers import PartitionableServers, Server
 from tests.support.control_plane.cluster import DATACENTER, peer_tls
+from tests.support.real_processes.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft.protocol.peers import server_name
@@ -22,35 +21,34 @@ MATCH = "/v1/connect/intentions/match?by=destination&name=kept&consistent"
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PartitionableServers]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackServers]:
     """Three servers that hold a write. Every test leaves all of them running."""
-    with PartitionableServers(tmp_path_factory.mktemp("cluster"), Loopback(), 3) as cluster:
-        cluster.start_all()
-        write(cluster, cluster.servers[0], "first")
+    with running_servers(tmp_path_factory.mktemp("cluster"), 3) as cluster:
+        write(cluster.servers[0], "first")
         yield cluster
         for server in cluster.servers:
-            server.end()
+            server.stop()
 
 
-def write(cluster: PartitionableServers, server: Server, name: str) -> None:
-    cluster.ok(server, "PUT", EXACT.format(name), {"Action": "allow"})
+def write(server: Server, name: str) -> None:
+    server.ok("PUT", EXACT.format(name), {"Action": "allow"})
 
 
-def names(cluster: PartitionableServers, server: Server) -> set[str]:
-    return {row["SourceName"] for row in cluster.ok(server, "GET", MATCH)["kept"]}
+def names(server: Server) -> set[str]:
+    return {row["SourceName"] for row in server.ok("GET", MATCH)["kept"]}
 
 
-def back(cluster: PartitionableServers, server: Server) -> None:
+def back(server: Server) -> None:
     server.start()
-    cluster.wait(server)
+    server.until_consistent()
 
 
 def complaint(server: Server) -> str:
     """The one line of a server that must not start; its log lines are JSON and do not count."""
-    before = len(server.output.read_bytes())
-    server.start()
-    assert server.ended() not in (0, -signal.SIGKILL)
-    said = server.output.read_bytes()[before:].decode()
+    before = len(server.log.read_bytes())
+    server.spawn()
+    assert server.exit_code() not in (0, -signal.SIGKILL)
+    said = server.log.read_bytes()[before:].decode()
     # gRPC prints the end of its own cancelled calls; a traceback of ours names a file of ours.
     assert not re.search(r'File ".*/(weft|weft_\w+|registry|ca)/[^"]*[.]py"', said), said
     lines = [line for line in said.splitlines() if line.startswith("weft: ")]
@@ -68,7 +66,7 @@ def written_bytes(segment: Path) -> int:
 
 
 @pytest.mark.parametrize("kept", [5, -20], ids=["within the head", "within the record"])
-def test_torn_log_tail_is_truncated_and_server_catches_up(cluster: PartitionableServers, kept: int) -> None:
+def test_torn_log_tail_is_truncated_and_server_catches_up(cluster: LoopbackServers, kept: int) -> None:
     server = cluster.followers()[0]
     server.kill()
     segment = last_segment(server)
@@ -80,17 +78,17 @@ def test_torn_log_tail_is_truncated_and_server_catches_up(cluster: Partitionable
         file.truncate(whole)  # what was reserved behind is lost as well
         file.seek(whole)
         file.write(torn)
-    write(cluster, cluster.leader([it for it in cluster.servers if it is not server]), f"while-torn{kept}")
-    back(cluster, server)
-    assert {"first", f"while-torn{kept}"} <= names(cluster, server)
+    write(cluster.leader(), f"while-torn{kept}")
+    back(server)
+    assert {"first", f"while-torn{kept}"} <= names(server)
     assert torn not in segment.read_bytes()
     eventually(lambda: written_bytes(segment) > whole, "what it has caught up with is on its disk")
 
 
-def test_mid_log_corruption_error_gives_file_offset_and_fix(cluster: PartitionableServers) -> None:
+def test_mid_log_corruption_error_gives_file_offset_and_fix(cluster: LoopbackServers) -> None:
     server = cluster.followers()[0]
     for number in range(5):
-        write(cluster, server, f"before-damage-{number}")
+        write(server, f"before-damage-{number}")
     server.kill()
     segment = last_segment(server)
     sound = segment.read_bytes()
@@ -105,75 +103,70 @@ def test_mid_log_corruption_error_gives_file_offset_and_fix(cluster: Partitionab
     assert "nothing was changed; move the data directory aside" in line
     assert segment.read_bytes() == damaged
     segment.write_bytes(sound)
-    back(cluster, server)
-    assert "before-damage-4" in names(cluster, server)
+    back(server)
+    assert "before-damage-4" in names(server)
 
 
-def test_a_wrong_operator_key_is_refused(cluster: PartitionableServers, tmp_path: Path) -> None:
+def test_a_wrong_operator_key_is_refused(cluster: LoopbackServers, tmp_path: Path) -> None:
     server = cluster.followers()[0]
-    server.end()
+    server.stop()
     wrong = tmp_path / "wrong.key"
     operator_key.generate_file(wrong)
     flags = server.flags
     at = flags.index("--ca-key-file") + 1
-    server.flags = [*flags[:at], str(wrong), *flags[at + 1 :]]
+    server.flags = (*flags[:at], str(wrong), *flags[at + 1 :])
     try:
         line = complaint(server)
     finally:
         server.flags = flags
     assert "operator key: the CA's key is encrypted" in line
     assert wrong.read_text().strip() not in line
-    back(cluster, server)
+    back(server)
 
 
-def test_a_server_of_another_cluster_is_refused(cluster: PartitionableServers) -> None:
+def test_a_server_of_another_cluster_is_refused(cluster: LoopbackServers) -> None:
     """It has begun a cluster of its own; certificates and keys fit."""
-    stranger = cluster.add(expect=1)
-    joining = stranger.flags
-    stranger.flags = joining[: joining.index("--retry-join")]
+    joins = cluster.joins
+    stranger = cluster.add("--bootstrap-expect", "1")
     stranger.start()
     try:
-        cluster.wait(stranger)
-        stranger.end()
-        stranger.flags = joining
+        stranger.until_consistent()
+        stranger.stop()
+        stranger.flags += joins
         line = complaint(stranger)
         assert re.search(r"to cluster \S+, but this data directory belongs to \S+: check --retry-join", line)
-        assert len(cluster.ok(cluster.leader(), "GET", "/v1/status/peers")) == 3
+        assert len(cluster.leader().ok("GET", "/v1/status/peers")) == 3
     finally:
-        stranger.kill()
+        if stranger.running:
+            stranger.kill()
         cluster.servers.remove(stranger)
 
 
-def test_a_peer_with_a_foreign_certificate_is_refused(cluster: PartitionableServers) -> None:
+def test_a_peer_with_a_foreign_certificate_is_refused(cluster: LoopbackServers, tmp_path: Path) -> None:
     server = cluster.followers()[0]
-    server.end()
-    kept = {name: (server.folder / name).read_bytes() for name in ("ca.pem", "cert.pem", "key.pem")}
+    server.stop()
     foreign = peer_tls()(server_name(DATACENTER), "127.0.0.1", "localhost")
-    (server.folder / "ca.pem").write_bytes(foreign.roots_pem)
-    (server.folder / "cert.pem").write_bytes(foreign.chain_pem)
-    write_private(server.folder / "key.pem", foreign.key_pem)
-    before = len(server.output.read_bytes())
-    server.start()
+    flags = server.flags
+    for name, content in (("ca", foreign.roots_pem), ("cert", foreign.chain_pem), ("key", foreign.key_pem)):
+        write_private(tmp_path / name, content)
+        server.flags += (f"--tls-{name}", str(tmp_path / name))
+    before = len(server.log.read_bytes())
+    server.spawn()
     try:
         eventually(
-            lambda: "CERTIFICATE_VERIFY_FAILED" in server.output.read_bytes()[before:].decode(),
+            lambda: "CERTIFICATE_VERIFY_FAILED" in server.log.read_bytes()[before:].decode(),
             "it says that the others' certificates are foreign",
         )
-        write(
-            cluster,
-            cluster.leader([it for it in cluster.servers if it is not server]),
-            "without-it",
-        )
+        write(cluster.leader(asked=[it for it in cluster.servers if it is not server]), "without-it")
     finally:
         server.kill()
-        for name, content in kept.items():
-            write_private(server.folder / name, content)
-    back(cluster, server)
-    assert "without-it" in names(cluster, server)
+        server.flags = flags
+    back(server)
+    assert "without-it" in names(server)
 
 
 @pytest.mark.invariant("durability")
-def test_a_full_disk_makes_a_server_step_down_and_refuse_writes(cluster: PartitionableServers) -> None:
+def test_a_full_disk_makes_a_server_step_down_and_refuse_writes(cluster: LoopbackServers) -> None:
     """RLIMIT_FSIZE stands for the disk: a write that would make a file larger fails with EFBIG."""
     leader = cluster.leader()
     others = [server for server in cluster.servers if server is not leader]
@@ -186,16 +179,16 @@ def test_a_full_disk_makes_a_server_step_down_and_refuse_writes(cluster: Partiti
     def replaced() -> bool:
         nonlocal number
         number += 1
-        write(cluster, others[0], f"full-{number}")
-        return cluster.leader(others) is not leader
+        write(others[0], f"full-{number}")
+        return cluster.leader(asked=others) is not leader
 
     eventually(replaced, "another server leads")
-    assert leader.running
-    status, text = cluster.call(leader, "PUT", EXACT.format("refused"), {"Action": "allow"})
+    assert leader.is_alive
+    status, _, body = leader.call("PUT", EXACT.format("refused"), {"Action": "allow"})
     assert status == 500
-    assert "full" in text
+    assert b"full" in body
     subprocess.run([*limit, "--fsize=unlimited:unlimited"], check=True)
-    cluster.wait(leader)
-    write(cluster, leader, "space-again")
-    assert {"space-again", "full-1"} <= names(cluster, leader)
-    assert "refused" not in names(cluster, leader)
+    leader.until_consistent()
+    write(leader, "space-again")
+    assert {"space-again", "full-1"} <= names(leader)
+    assert "refused" not in names(leader)

@@ -3,15 +3,14 @@
 import re
 import subprocess
 import time
-import urllib.request
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
-from tests.e2e.cluster.network import Loopback
-from tests.e2e.cluster.servers import PartitionableServers
+from tests.support.forking import WEFT
 from tests.support.plugins import external_programs
+from tests.support.real_processes.servers import founders
 
 WRITES = 20
 EXACT = "/v1/connect/intentions/exact?source={}&destination=kept"
@@ -63,21 +62,22 @@ def test_write_is_acknowledged_only_when_durable_on_majority(tmp_path: Path) -> 
     """
     strace = external_programs.require("strace")
     _ensure_tracing_is_allowed(strace)
-    with PartitionableServers(tmp_path, Loopback(), 3) as cluster:
-        for server in cluster.servers:
-            server.prefix = [
-                *(strace, "-D", "-f", "-y", "-ttt", "-T", "-s", "65536", "-e", f"trace={TRACED}"),
-                *("-e", "inject=io_uring_setup:error=ENOSYS", "-o", str(tmp_path / f"trace-{server.name}")),
-            ]
-        cluster.start_all()
+    cluster = founders(tmp_path, 3)
+    for server in cluster.servers:
+        server.weft = (
+            *(strace, "-D", "-f", "-y", "-ttt", "-T", "-s", "65536", "-e", f"trace={TRACED}"),
+            *("-e", "inject=io_uring_setup:error=ENOSYS", "-o", str(tmp_path / f"trace-{server.name}")),
+            *WEFT,
+        )
+    with cluster.started(at_once=True):
         leader = cluster.leader()
         asked: list[tuple[str, float, float]] = []
         for number in range(WRITES):
             name, began = f"durable-{number:03}-end", time.time()
-            _write(cluster, f"{leader.http}{EXACT.format(name)}")
+            leader.ok("PUT", EXACT.format(name), {"Action": "allow"})  # without TLS, so the trace shows it
             asked.append((name, began, time.time()))
         for server in cluster.servers:
-            server.end()
+            server.stop()
     traces = {server.name: calls_of(tmp_path / f"trace-{server.name}") for server in cluster.servers}
     for calls in traces.values():
         opened = [call for call in calls if call.name == "openat" and "/log/log-" in call.arguments]
@@ -87,14 +87,6 @@ def test_write_is_acknowledged_only_when_durable_on_majority(tmp_path: Path) -> 
         sent = _acknowledged(traces[leader.name], began, received)
         durable = [_durable(calls, name) for calls in traces.values()]
         assert sum(at <= sent for at in durable) >= 2, f"{name}: {durable}, acknowledged at {sent}"
-
-
-def _write(cluster: PartitionableServers, url: str) -> None:
-    """Without TLS, so that the answer can be read in the trace."""
-    headers = {"X-Consul-Token": cluster.token}
-    request = urllib.request.Request(url, b'{"Action": "allow"}', headers, method="PUT")
-    with urllib.request.urlopen(request, timeout=20) as answer:
-        assert answer.status == 200
 
 
 def _acknowledged(calls: list[Call], began: float, received: float) -> float:

@@ -7,13 +7,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.e2e.cluster.network import Loopback
-from tests.e2e.cluster.servers import PartitionableServers, Server
+from tests.e2e.cluster.server_process import FREQUENT_SNAPSHOTS
 from tests.e2e.cluster.writers import Writers, stored, writing
+from tests.support.real_processes.servers import Server, founders
 from tests.support.waiting import eventually
-
-SNAPSHOT_AFTER_BYTES = 200_000
-ENTRIES_KEPT = 200
 
 
 @dataclass
@@ -37,49 +34,48 @@ class Phases:
 async def test_adding_and_removing_servers_fails_no_write(
     tmp_path: Path,
 ) -> None:
-    launcher = (f"--snapshot-after-bytes={SNAPSHOT_AFTER_BYTES}", f"--entries-kept={ENTRIES_KEPT}")
-    with PartitionableServers(tmp_path, Loopback(), 3, *launcher) as cluster:
-        await asyncio.to_thread(cluster.start_all)
+    with founders(tmp_path, 3, FREQUENT_SNAPSHOTS).started(at_once=True) as cluster:
         leader = await asyncio.to_thread(cluster.leader)
         gone = next(server for server in cluster.servers if server is not leader)
         staying = [server for server in cluster.servers if server is not gone]
-        async with writing(cluster, staying) as writers:
+        async with writing(staying) as writers:
             phases = Phases(writers)
             with phases.phase("before"):
-                await asyncio.to_thread(_until_written, cluster, writers, 2_000)
+                await asyncio.to_thread(_until_written, writers, 2_000)
             with phases.phase("join"):
-                joined = cluster.add()
-                joined.start()
-                await asyncio.to_thread(_until_voter, cluster, leader, joined)
+                joined = cluster.add(*cluster.joins)
+                joined.weft = FREQUENT_SNAPSHOTS
+                await asyncio.to_thread(joined.start)
+                await asyncio.to_thread(_until_voter, leader, joined)
             with phases.phase("removal"):
                 path = f"/v1/operator/raft/peer?address={gone.address}"
-                await asyncio.to_thread(cluster.ok, leader, "DELETE", path)
-                await asyncio.to_thread(_until_written, cluster, writers, len(writers.written) + 1_000)
+                await asyncio.to_thread(leader.ok, "DELETE", path)
+                await asyncio.to_thread(_until_written, writers, len(writers.written) + 1_000)
         print(f"{len(writers.written)} writes, failed {len(writers.failed)}")
         assert writers.failed == []
-        assert "snapshot installed" in joined.output.read_text()
+        assert "snapshot installed" in joined.said()
         for server in (*staying, joined):
-            assert await asyncio.to_thread(stored, cluster, server) == writers.written
-        assert "was removed from its cluster" in await asyncio.to_thread(_last_words, cluster, gone)
+            assert await asyncio.to_thread(stored, server) == writers.written
+        assert "was removed from its cluster" in await asyncio.to_thread(_last_words, gone)
         for server in (*staying, joined):
-            await asyncio.to_thread(server.end)
+            await asyncio.to_thread(server.stop)
 
 
-def _until_written(cluster: PartitionableServers, writers: Writers, count: int) -> None:
+def _until_written(writers: Writers, count: int) -> None:
     eventually(lambda: len(writers.written) >= count or writers.failed, f"{count} writes are answered")
 
 
-def _until_voter(cluster: PartitionableServers, leader: Server, joined: Server) -> None:
+def _until_voter(leader: Server, joined: Server) -> None:
     def votes() -> bool:
-        assert joined.running, joined.said()
-        rows = cluster.ok(leader, "GET", "/v1/operator/raft/configuration?stale")["Servers"]
+        assert joined.is_alive, joined.said()
+        rows = leader.ok("GET", "/v1/operator/raft/configuration?stale")["Servers"]
         return any(row["Address"] == joined.address and row["Voter"] for row in rows)
 
     eventually(votes, "the new server is a voter")
-    cluster.wait(joined)
+    joined.until_consistent()
 
 
-def _last_words(cluster: PartitionableServers, server: Server) -> str:
-    eventually(lambda: not server.running, "the removed server ends")
-    assert server.ended() != 0
+def _last_words(server: Server) -> str:
+    eventually(lambda: not server.is_alive, "the removed server ends")
+    assert server.exit_code() != 0
     return server.said()

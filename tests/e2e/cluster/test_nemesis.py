@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from tests.e2e.cluster.network import command_inside
-from tests.e2e.cluster.servers import ROOT
+from tests.support.machines.isolated import can_isolate
+from tests.support.sources import PROJECT
 
 ROUNDS_S = 600
 
@@ -15,7 +15,7 @@ ROUNDS_S = 600
 def test_no_acknowledged_write_is_lost_and_every_key_is_linearizable() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "tests.e2e.cluster.nemesis", "--rounds", "5"],
-        cwd=ROOT,
+        cwd=PROJECT,
         capture_output=True,
         text=True,
         timeout=ROUNDS_S,
@@ -23,5 +23,5 @@ def test_no_acknowledged_write_is_lost_and_every_key_is_linearizable() -> None:
     )
     print(done.stdout)
     assert done.returncode == 0, done.stderr
-    if not command_inside():
+    if not can_isolate():
         pytest.skip("partition-leader: this machine allows no network namespaces; the other rounds passed")

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 import aiohttp
 
-from tests.e2e.cluster.servers import PartitionableServers, Server
+from tests.support.real_processes.servers import TOKEN, Server
 from weft.kernel.aio import Tasks
 
 WRITES_PER_S = 500
@@ -23,7 +23,6 @@ class Writers:
     Each has its own destination, because a write costs time for each source that its destination has.
     """
 
-    cluster: PartitionableServers
     servers: list[Server]
     written: set[str] = field(default_factory=set)
     waits_s: list[float] = field(default_factory=list)
@@ -41,7 +40,7 @@ class Writers:
             await self._write(http, self.servers[client % len(self.servers)], f"c{client}-{number}")
 
     async def _write(self, http: aiohttp.ClientSession, server: Server, name: str) -> None:
-        url = f"{server.http}/v1/connect/intentions/exact?source=writer&destination={name}"
+        url = f"http://{server.told['http']}/v1/connect/intentions/exact?source=writer&destination={name}"
         began = time.monotonic()
         try:
             async with http.put(url, json={"Action": "allow"}) as answer:
@@ -55,16 +54,16 @@ class Writers:
             self.failed.append(f"{server.name} {type(error).__name__}: {error}")
 
 
-def stored(cluster: PartitionableServers, server: Server) -> set[str]:
+def stored(server: Server) -> set[str]:
     """The names of the writes that a server has."""
-    return {row["DestinationName"] for row in cluster.ok(server, "GET", "/v1/connect/intentions?consistent")}
+    return {row["DestinationName"] for row in server.ok("GET", "/v1/connect/intentions?consistent")}
 
 
 @asynccontextmanager
-async def writing(cluster: PartitionableServers, servers: list[Server]) -> AsyncIterator[Writers]:
-    writers = Writers(cluster, servers)
+async def writing(servers: list[Server]) -> AsyncIterator[Writers]:
+    writers = Writers(servers)
     connector = aiohttp.TCPConnector(limit=0)
-    headers = {"X-Consul-Token": cluster.token}
+    headers = {"X-Consul-Token": TOKEN}
     timeout = aiohttp.ClientTimeout(CALL_S)
     tasks = Tasks()
     async with aiohttp.ClientSession(connector=connector, headers=headers, timeout=timeout) as http:

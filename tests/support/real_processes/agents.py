@@ -34,7 +34,7 @@ def make_agent(cluster: LoopbackServers, name: str, *flags: str, seeds: Sequence
     base = (
         *servers,
         *("--http-port", "0", "--dns-port", "0", "--advertise", "127.0.0.1"),
-        *("--tls-ca", str(cluster.folder / "weft-server-ca.pem")),
+        *("--tls-ca", str(cluster.ca)),
         *("--agent-token-file", str(cluster.folder / "token")),
         *("--sync-interval", SYNC_INTERVAL),
     )
