@@ -30,7 +30,7 @@ class FakeSystemd:
         return Closure(ports.closed(key), self.holder_problem)
 
     def _show(self, unit, name):
-        usual = {"Id": unit, "ConsistsOf": ""}.get(name, self._state_of(unit).active)
+        usual = {"Id": unit, "ConsistsOf": "", "Job": ""}.get(name, self._state_of(unit).active)
         return self.properties.get((unit, name), usual)
 
     def _state_of(self, unit):
