@@ -9,6 +9,7 @@ import time
 
 import pytest
 
+from tests.support.cases import for_each
 from tests.support.forking import WEFT
 from tests.support.processes import Child, children, has_ended
 from tests.support.real_processes.released import released_source
@@ -37,6 +38,15 @@ async def test_virtual_clock_time_limit_fails_when_sleep_exceeds_it(virtual_cloc
         virtual_clock.use_real_time()
     with pytest.raises(AssertionError, match="the limit is"), virtual_clock.within(0.001):
         await asyncio.sleep(0.002)
+
+
+def test_loop_over_cases_names_each_that_fails():
+    @for_each(range(4))
+    def test_is_even(number):
+        assert number % 2 == 0
+
+    with pytest.raises(ExceptionGroup, match="these cases fail: 1, 3"):
+        test_is_even()
 
 
 LEAK = """

@@ -5,6 +5,7 @@ import importlib
 import re
 import shlex
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import click
@@ -12,6 +13,7 @@ import grpc
 import pytest
 
 from sidecar.policy.local_replies import LOCAL_REPLIES, LocalReply
+from tests.support.cases import for_each
 from tests.support.manual.examples import PAGES, blocks, commands
 from tests.support.sources import PROJECT, sources
 from weft.api_client import cluster_store
@@ -38,17 +40,18 @@ def named(page: Path) -> str:
     return str(page.relative_to(PROJECT))
 
 
+@cache
 def targets() -> set[str]:
     return set(re.findall(r"^([a-z-]+):", (PROJECT / "Makefile").read_text(), re.M))
 
 
-@pytest.mark.parametrize("page", PAGES, ids=named)
+@for_each(PAGES, named)
 def test_link_targets_exist(page: Path) -> None:
     for link in LINK.findall(page.read_text()):
         assert (page.parent / link).exists(), f"{named(page)}: {link}"
 
 
-@pytest.mark.parametrize("page", PAGES, ids=named)
+@for_each(PAGES, named)
 def test_links_to_sections_find_their_heading(page: Path) -> None:
     for link, anchor in SECTION_LINK.findall(page.read_text()):
         headings = re.findall(r"^##+ (.*)", (page.parent / (link or page.name)).read_text(), re.M)
@@ -65,13 +68,13 @@ def test_the_manual_and_the_design_pages_each_have_a_complete_index() -> None:
         assert pages - listed == {index}
 
 
-@pytest.mark.parametrize("page", PAGES, ids=named)
+@for_each(PAGES, named)
 def test_make_targets_exist(page: Path) -> None:
     for target in MAKE.findall("\n".join(code(page))):
         assert target in targets(), f"{named(page)}: make {target}"
 
 
-@pytest.mark.parametrize("page", PAGES, ids=named)
+@for_each(PAGES, named)
 def test_file_paths_mentioned_in_docs_exist(page: Path) -> None:
     for text in QUOTED.findall(page.read_text()):
         if IN_TREE.fullmatch(text):
@@ -79,7 +82,7 @@ def test_file_paths_mentioned_in_docs_exist(page: Path) -> None:
             assert found, f"{named(page)}: {text}"
 
 
-@pytest.mark.parametrize("page", PAGES, ids=named)
+@for_each(PAGES, named)
 def test_weft_commands_parse(page: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(api_options, "read_token", lambda _: "a-token")
     monkeypatch.setattr(cluster_store, "find", lambda _: cluster_store.Cluster(api_options.ADDRESS_DEFAULT))
@@ -89,7 +92,7 @@ def test_weft_commands_parse(page: Path, monkeypatch: pytest.MonkeyPatch) -> Non
         parse(line, complete=line in lines)
 
 
-@pytest.mark.parametrize("page", PAGES, ids=named)
+@for_each(PAGES, named)
 def test_python_modules_invoked_in_docs_exist(page: Path) -> None:
     for module in PYTHON_MODULE.findall(blocks(page)):
         path = PROJECT / module.replace(".", "/")
@@ -97,12 +100,12 @@ def test_python_modules_invoked_in_docs_exist(page: Path) -> None:
         assert not ours or path.is_dir() or path.with_suffix(".py").exists(), f"{named(page)}: {module}"
 
 
-@pytest.mark.parametrize("page", PAGES, ids=named)
+@for_each(PAGES, named)
 def test_docs_never_install_weft_from_pypi(page: Path) -> None:
     assert not re.search(r"pip install( -\S+)* weft(\s|$)", blocks(page)), "the name there is not ours"
 
 
-@pytest.mark.parametrize("page", PAGES, ids=named)
+@for_each(PAGES, named)
 def test_shell_lines_mean_the_same_in_zsh(page: Path) -> None:
     text = re.sub(r"^```(?!(?:ba)?sh\n|console\n)\w+\n.*?^```", "", page.read_text(), flags=re.M | re.S)
     typed = SHELL_BLOCK.findall(text)

@@ -9,6 +9,7 @@ from registry.api.http.permission import GuardKind
 from registry.api.http.route import Requires
 from registry.api.route_table import RouteTable
 from registry.api.routes import ROUTES
+from tests.support.cases import for_each
 from tests.support.control_plane.registry import Client
 
 TABLE = RouteTable(ROUTES)
@@ -18,7 +19,7 @@ def test_no_route_is_listed_twice() -> None:
     assert len({(route.method, route.path) for route in ROUTES}) == len(ROUTES)
 
 
-@pytest.mark.parametrize("route", ROUTES, ids=lambda route: f"{route.method} {route.path}")
+@for_each(ROUTES, lambda route: f"{route.method} {route.path}")
 def test_every_route_is_found_by_its_own_path(route: object) -> None:
     prefix, colon, _ = route.path.partition(":")  # type: ignore[attr-defined]
     found, name = TABLE.route(route.method, prefix + ("a/b" if colon else ""))  # type: ignore[attr-defined]

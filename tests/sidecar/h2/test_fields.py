@@ -6,6 +6,7 @@ from sidecar.h2.block import Head, Kind, NeverIndexed
 from sidecar.h2.errors import ErrorCode, StreamFault
 from sidecar.h2.fields import header_list_size, is_valid_name, request_head, response_head, trailers_head
 from sidecar.h2.octets import is_value
+from tests.support.cases import for_each
 
 POST = (
     (b":method", b"POST"),
@@ -139,7 +140,7 @@ def test_duplicate_grpc_status_maps_to_unknown() -> None:
     assert trailers_head(((b"grpc-status", b"0"), (b"grpc-status", b"7"))).grpc_status == 2
 
 
-@pytest.mark.parametrize("octet", range(256))
+@for_each(range(256))
 def test_name_and_value_validation_is_correct_for_every_byte(octet: int) -> None:
     char = bytes([octet])
     token = b"!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyz"

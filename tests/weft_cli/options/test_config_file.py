@@ -7,6 +7,7 @@ import click
 import pytest
 from click.core import ParameterSource
 
+from tests.support.cases import for_each
 from weft_cli.program import COMMANDS, module_of, run
 
 
@@ -18,13 +19,13 @@ def with_files() -> dict[str, click.Command]:
 
 
 TAKERS = with_files()
-FLAGS = [
-    pytest.param(name, flag.removeprefix("--").replace("-", "_"), option, id=f"{name} {flag}")
+FLAGS = {
+    f"{name} {flag}": (name, flag.removeprefix("--").replace("-", "_"), option)
     for name, command in TAKERS.items()
     for option in command.params
     if isinstance(option, click.Option) and option.name != "config_file"
     for flag in (*option.opts, *option.secondary_opts)
-]
+}
 
 
 def value_of(option: click.Option) -> str:
@@ -47,10 +48,9 @@ def test_server_agent_and_dev_accept_config_file() -> None:
     assert TAKERS.keys() >= {"server", "agent", "dev"}
 
 
-@pytest.mark.parametrize(("command", "key", "option"), FLAGS)
-def test_each_flag_has_config_file_key(
-    command: str, key: str, option: click.Option, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@for_each(FLAGS)
+def test_each_flag_has_config_file_key(flag: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    command, key, option = FLAGS[flag]
     monkeypatch.delenv(f"WEFT_{key.upper()}", raising=False)
     path = tmp_path / "weft.toml"
     path.touch(0o600)
@@ -58,12 +58,12 @@ def test_each_flag_has_config_file_key(
     assert source_of(command, option, "--config-file", str(path)) is ParameterSource.DEFAULT_MAP
 
 
-@pytest.mark.parametrize(("command", "key", "option"), FLAGS)
-def test_each_flag_has_environment_variable(
-    command: str, key: str, option: click.Option, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv(f"WEFT_{key.upper()}", value_of(option))
-    assert source_of(command, option) is ParameterSource.ENVIRONMENT
+@for_each(FLAGS)
+def test_each_flag_has_environment_variable(flag: str) -> None:
+    command, key, option = FLAGS[flag]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv(f"WEFT_{key.upper()}", value_of(option))
+        assert source_of(command, option) is ParameterSource.ENVIRONMENT
 
 
 @pytest.mark.parametrize(
