@@ -7,7 +7,7 @@ IS_NEW := -c 'import sys; sys.exit(sys.version_info < (3, 14))'
 ARGS   ?=
 SEEDS  ?= 200
 BY_FILE := -n 3 --dist loadfile --no-loadscope-reorder
-QUICK  := --tier quick $(BY_FILE)
+QUICK  := --tier quick --workers=3
 # pip leaves the compiling to `setup`, which keeps each module's extension for the next time.
 INSTALL := WEFT_PLAIN=1 $(PY) -m pip install --quiet --disable-pip-version-check -c constraints.txt -e
 export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
@@ -15,7 +15,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak plain sim-tests pages latest check-scripts fuzz sim sim-mesh sim-canary sim-traffic sim-against sim-changes proving proving-tests proving-runs proving-members proving-sites proving-company states faults grpc-differential bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test quick-tests test-system system-heavy system-light test-long matrix simulations scenes soak plain sim-tests pages latest check-scripts fuzz sim sim-mesh sim-canary sim-traffic sim-against sim-changes proving proving-tests proving-runs proving-members proving-sites proving-company states faults grpc-differential bench check fmt proto lock dist docs clean
 
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -53,7 +53,11 @@ demo-clusters: setup  ## two peered clusters on 127.0.0.x, told step by step (AR
 
 ##@ Test: the three tiers
 
-test: check setup  ## lint, types, tests within one process, and a smoke test of real processes
+test: setup      ## lint, types, tests within one process, and a smoke test of real processes
+	@$(MAKE) --no-print-directory --keep-going --jobs=2 check quick-tests
+
+# Collecting keeps only one core busy, so `check` has the other.
+quick-tests:
 	@$(PY) -m pytest $(QUICK) $(ARGS)
 
 test-system: $(BENCH)  ## real processes, other programs and booted hosts; some need root

@@ -15,7 +15,15 @@ from hypothesis import HealthCheck, settings
 from pytest_asyncio import is_async_test
 
 from tests.support import virtual_time
-from tests.support.plugins import api_contract, external_programs, leaks, own_network, tiers, via_agent
+from tests.support.plugins import (
+    api_contract,
+    external_programs,
+    leaks,
+    own_network,
+    tiers,
+    via_agent,
+    workers,
+)
 
 # Their assertions, too, say what they compared.
 pytest.register_assert_rewrite("tests.support.protocols.grpc_matrix", "tests.support.protocols.raw_h2")
@@ -46,6 +54,7 @@ signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
     pluginmanager.register(tiers)
+    pluginmanager.register(workers)
     parser.addoption("--rewrite", action="store_true", help="write golden transcripts as they are today")
 
 
@@ -108,7 +117,7 @@ def door(request: pytest.FixtureRequest) -> Iterator[None]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
-    """Workers import a file in turn. So only the first compiles it, which costs more than the collecting."""
+    """Workers of `-n` import a file in turn. So only the first compiles it, which is most of the cost."""
     if not isinstance(collector, pytest.Module):
         return (yield)
     with collector.path.open() as file:

@@ -9,6 +9,7 @@ import socket
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
+from functools import cache
 from pathlib import Path
 from typing import Any, Self
 
@@ -137,17 +138,16 @@ def _claim_block() -> int:
     raise AssertionError(f"more than {len(BLOCKS)} test processes need ports")
 
 
-def _all_ports() -> Iterator[int]:
+@cache
+def _ports_of(_pid: int) -> Iterator[int]:
+    """A forked worker must not go on with the block of its parent."""
     first = _claim_block()
-    yield from itertools.cycle([port for port in range(first, first + PORTS) if port not in USUAL_PORTS])
-
-
-_ports = _all_ports()
+    return itertools.cycle([port for port in range(first, first + PORTS) if port not in USUAL_PORTS])
 
 
 def free_port() -> int:
     """A TCP port of 127.0.0.1 that nobody listens on just now. Raises AssertionError where there is none."""
-    for port in itertools.islice(_ports, PORTS):
+    for port in itertools.islice(_ports_of(os.getpid()), PORTS):
         with socket.socket() as probe, suppress(OSError):
             probe.bind(("127.0.0.1", port))
             return port

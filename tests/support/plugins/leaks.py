@@ -43,12 +43,12 @@ def pytest_sessionstart() -> None:
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Modules and tests live to the end. A garbage collection that walks them takes half a second."""
+    # At its first run, Hypothesis asks who refers to its generator. Frozen objects do not answer.
+    find(booleans(), bool)
     gc.disable()
     try:
         return (yield)
     finally:
-        # At its first run, Hypothesis asks who refers to its generator. Frozen objects do not answer.
-        find(booleans(), bool)
         gc.collect()
         gc.freeze()
         gc.set_threshold(20_000)
