@@ -1,11 +1,13 @@
 """What holds for every test: its tier, its clock, and the programs that it needs."""
 
 import fcntl
+import importlib.metadata
 import os
 import signal
 import sys
 from collections.abc import Generator, Iterator
 from contextlib import suppress
+from functools import cache
 from ipaddress import ip_address
 from unittest.mock import patch
 
@@ -63,9 +65,17 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(api_contract)
     # A sidecar in this process would unmap the worker's libraries, and freeze the leaks of its test.
     patch("sidecar.app.memory").start()
+    _remember_installed_packages()
     # As root, `weft run` loads firewall rules. So even a run without workers leaves the machine's network.
     if "PYTEST_XDIST_WORKER" in os.environ or not config.getoption("numprocesses", None):
         own_network.enter()
+
+
+def _remember_installed_packages() -> None:
+    """`weft doctor` asks each time, and the answer looks at every installed file. No test installs here."""
+    find = importlib.metadata.packages_distributions
+    on_path = cache(lambda _path: find())
+    patch("importlib.metadata.packages_distributions", lambda: on_path(tuple(sys.path))).start()
 
 
 def pytest_asyncio_loop_factories() -> dict[str, type]:
