@@ -35,6 +35,7 @@ READING_S = 1e-7  # two readings differ, as those of a real clock do
 SLOW_MOTION = 1 / 30
 JUMPS_MAX = 30_000  # a test that hangs beside a periodic timer would jump for ever
 _SIOCOUTQ, _SIOCOUTQNSD = 0x5411, 0x894B  # linux/sockios.h: all bytes in a send queue, and the unsent ones
+_NO_BYTES = bytes(4)
 _real = time.monotonic
 
 
@@ -177,12 +178,12 @@ class _Selector(selectors.DefaultSelector):
 
 def _awaits_ack(descriptor: int) -> bool:
     """Whether TCP holds bytes back until a delayed ACK. That timer is the kernel's, and takes real time."""
-
-    def count(request: int) -> int:
-        return int.from_bytes(fcntl.ioctl(descriptor, request, bytes(4)), sys.byteorder)
-
     try:
-        return 0 < count(_SIOCOUTQNSD) < count(_SIOCOUTQ)
+        unsent = fcntl.ioctl(descriptor, _SIOCOUTQNSD, _NO_BYTES)
+        if unsent == _NO_BYTES:  # the usual answer, which each jump needs from every socket
+            return False
+        queued = fcntl.ioctl(descriptor, _SIOCOUTQ, _NO_BYTES)
+        return int.from_bytes(unsent, sys.byteorder) < int.from_bytes(queued, sys.byteorder)
     except OSError:  # not a TCP connection
         return False
 
