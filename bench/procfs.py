@@ -1,30 +1,32 @@
 """What the operating system charged to a process (Linux, /proc)."""
 
+import ctypes
 import mmap
 import os
+import time
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from .errors import NotReady
 
-_NS_PER_S = 1e9
+_LIBC = ctypes.CDLL(None)
 _KB_PER_MB = 1000  # VmRSS is in KiB; figures here are in MB of 10^6 bytes
 _BYTES_PER_KIB = 1024
 _PRESENT_OF_FILE = 1 << 63 | 1 << 61
 
 
 def cpu_s(pid: int) -> float:
-    """User and system CPU time of all threads, in seconds, as the scheduler accounts it (nanoseconds).
+    """User and system CPU time in seconds, also of threads that have ended, exact to nanoseconds.
 
     /proc/<pid>/stat has the same sum in ticks of 10 ms, too coarse for short runs.
     Raises NotReady if the process is gone.
     """
-    try:
-        threads = list(Path(f"/proc/{pid}/task").iterdir())
-        return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads) / _NS_PER_S
-    except OSError:
-        raise NotReady(f"process {pid} ended during the measurement; see its log") from None
+    clock = ctypes.c_int()
+    if _LIBC.clock_getcpuclockid(pid, ctypes.byref(clock)) == 0:
+        with suppress(OSError):
+            return time.clock_gettime(clock.value)
+    raise NotReady(f"process {pid} ended during the measurement; see its log")
 
 
 def rss_mb(pid: int) -> float:

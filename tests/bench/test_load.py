@@ -5,6 +5,8 @@ import json
 import os
 import subprocess
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -66,6 +68,17 @@ def test_cpu_time_of_this_process_grows() -> None:
     before = procfs.cpu_s(os.getpid())
     sum(range(5_000_000))
     assert procfs.cpu_s(os.getpid()) > before
+
+
+def test_cpu_of_a_thread_still_counts_after_its_end() -> None:
+    def spin() -> None:
+        while time.thread_time() < 0.05:
+            pass
+
+    before = procfs.cpu_s(os.getpid())
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(spin)
+    assert procfs.cpu_s(os.getpid()) - before >= 0.05
 
 
 def test_cpu_time_of_exited_process_raises() -> None:
