@@ -36,6 +36,7 @@ def pytest_runtestloop(session: pytest.Session) -> bool | None:
     config = session.config
     if not config.getoption("workers") or config.getoption("collectonly") or session.testsfailed:
         return None
+    config.pluginmanager.getplugin("terminalreporter").showfspath = False  # the workers' files alternate
     queue = Queue(session.items)
     workers: dict[Connection, BaseProcess] = {}
     try:
