@@ -56,6 +56,7 @@ class ReportingSidecars:
         return Sidecar(self.client.registry.log, service_id or name, server or self.aggregator)
 
     async def intend(self, source, destination, action):
+        await self.aggregator.tick()  # as its own timer may: the rules before this one then count as recent
         path = f"/v1/connect/intentions/exact?source={source}&destination={destination}"
         await self.client.put(path, {"Action": action})
 

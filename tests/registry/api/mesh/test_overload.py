@@ -2,6 +2,7 @@
 
 import pytest
 
+from registry.measurements.reporter import grace_s
 from tests.registry.api.mesh.reporting import ReportingSidecars, by, follower_of, pick, to, told
 
 
@@ -58,5 +59,6 @@ async def test_queues_add_up_over_instances_but_not_over_time(mesh, sidecars, na
 async def test_a_denied_caller_cannot_invent_hand_backs(mesh):
     web, _ = await mesh.sidecar("web"), await mesh.sidecar("db")
     await mesh.intend("web", "db", "deny")
+    await mesh.runs(grace_s(mesh.client.registry.log.view()) + 1)
     await mesh.runs(1, (web, told(to("db", denied=1, handed_back=9, queued=9))))
     assert pick(await mesh.edge(), "Requests", "Queued", "HandedBack") == (1, 0, 0)
