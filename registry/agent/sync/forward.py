@@ -175,8 +175,6 @@ def strip_token_param(path_and_query: str) -> str:
     path, mark, query = path_and_query.partition("?")
     if not query:
         return path
-    if "token" not in query and "%" not in query:
-        return path_and_query
     parts = [part for part in query.split("&") if not _is_token_param(part)]
     return path + (mark + "&".join(parts) if parts else "")
 

@@ -219,7 +219,7 @@ class ServerClient:
                 continue
             if refused:
                 refused.close()
-            if response.status == 200 or not (request.repeatable and response.coded.code in _WITHOUT_EFFECT):
+            if not (request.repeatable and response.coded.code in _WITHOUT_EFFECT):
                 self.server_list.mark_healthy(address)
                 return response
             self.server_list.mark_failed(address, self._now())
