@@ -29,9 +29,10 @@ from ..config_entries.settings import changed_settings
 from ..discovery_chain.chain import Chain
 from ..discovery_chain.compile import compile_chain, peer_chain
 from ..discovery_chain.validate import affected_services, services_routing_to
+from ..intentions.match import intention_watch_keys
 from ..measurements.flows import Pair
 from ..measurements.reporter import EGRESS
-from ..mesh.compile import ProxyCompiler, Settings, intention_watch_keys, proxy_watch_keys
+from ..mesh.compile import ProxyCompiler, Settings, proxy_watch_keys
 from ..mesh.endpoints import application_of
 from ..mesh.exports import export_watch_keys, exported_names, exported_targets, is_exported
 from ..mesh.memo import Memo
@@ -245,8 +246,11 @@ def _compile_differences(
     Once a sidecar's intentions differ, the rest matters only for its own calls. Those are settled if the plan
     cannot affect them, or if all upstreams differ.
     """
-    before, after = old.sidecar(plan.before, key), new.sidecar(plan.after, key)
-    if before and after and _differing(was := old.intentions(before), now := new.intentions(after)):
+    before = old.sidecar(plan.before, key)
+    after = new.sidecar(plan.after, key)
+    was = old.intentions(before) if before else {}
+    now = new.intentions(after) if after else {}
+    if before and after and _differing(was, now):
         is_inbound = _unexplained_calls(declared) in Calls.INBOUND and not before.proxy.mode
         if is_inbound and plan.touched.isdisjoint(old.outbound_watch_keys(before)):
             return was, now

@@ -75,7 +75,12 @@ def _matching_sources(state: State, source: str) -> list[str]:
 
 def check(state: State, source: str, destination: str, *, default_allow: bool) -> Read[Decision]:
     decision = decide(state, source, destination, default_allow=default_allow)
-    return state.read(decision, WATCH_GROUPS, WATCH_DEFAULTS, *_destination_watch_keys(destination))
+    return state.read(decision, *intention_watch_keys(destination))
+
+
+def intention_watch_keys(service: str) -> tuple[WatchKey, ...]:
+    """What decides who may call the service. An intention's source may be a sameness group."""
+    return WATCH_GROUPS, WATCH_DEFAULTS, *_destination_watch_keys(service)
 
 
 def decide(state: State, source: str, destination: str, *, default_allow: bool) -> Decision:

@@ -19,7 +19,7 @@ from ..catalog.state import Cluster, State, WatchKey
 from ..catalog.tables.checks import CHECKS, SERVICE_MAINTENANCE
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry
 from ..catalog.tables.experiments import EXPERIMENTS, watch_experiments_on
-from ..catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, WILDCARD, watch_intention_destination
+from ..catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS
 from ..catalog.tables.leaves import serial_bytes
 from ..catalog.tables.nodes import NODES, Node
 from ..catalog.tables.peer_trust import PEER_TRUST, WATCH_PEER_TRUST
@@ -41,8 +41,7 @@ from ..config_entries.mesh_wide import Egress, JwtProvider
 from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults
 from ..discovery_chain.compile import declared_protocol
 from ..errors import NotFound
-from ..intentions.groups import WATCH_GROUPS
-from ..intentions.match import WATCH_DEFAULTS, policy_tables
+from ..intentions.match import intention_watch_keys, policy_tables
 from .doubtful_ports import describe_doubts
 from .endpoints import application_of, locality_of
 from .exports import export_watch_keys
@@ -325,11 +324,6 @@ def proxy_watch_keys(
     if proxy.is_transparent:
         keys.update(inference_watch_keys(state, proxy.proxy))
     return frozenset(keys | {watch_config_entry(*entry) for entry in entries})
-
-
-def intention_watch_keys(service: str) -> tuple[WatchKey, ...]:
-    """They include the sameness groups, because an intention's source may be one."""
-    return *map(watch_intention_destination, (service, WILDCARD)), WATCH_DEFAULTS, WATCH_GROUPS
 
 
 def _with_authorizers(proxy: Proxy, own: ServiceDefaults) -> Proxy:
